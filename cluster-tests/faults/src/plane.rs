@@ -196,6 +196,7 @@ impl DataPlane for InterceptedPlane {
         fn set_interfaces(interfaces: &[InterfaceSpec]) -> PlaneResult;
         fn restore() -> Restored;
         fn needs_restore() -> bool;
+        fn check_tables() -> bool;
         fn leak_filter_failure() -> Option<String>;
         fn restrict_fast_path(obstacles: evergate_dataplane::FastPathObstacles);
         fn fast_path() -> Vec<evergate_dataplane::FastPathStatus>;

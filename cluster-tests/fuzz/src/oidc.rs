@@ -1,6 +1,7 @@
 //! Fuzzes what an OpenID provider says: its keys, its tokens, and the claims about a person.
 
-use evergate_ike::policy::{AccessPolicy, Admission, ConsoleGroups, OidcProvider};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::portal::{Admission, ConsoleGroups, OidcProvider};
 use evergate_oidc::{Claims, Keys};
 use serde_json::Value;
 use std::time::Duration;

@@ -9,6 +9,7 @@ mod key_digest;
 mod lane;
 mod names;
 mod packets;
+pub mod portal;
 pub mod prefix;
 pub mod rights;
 mod secret;

@@ -110,6 +110,24 @@ impl Condvar {
     }
 }
 
+/// Declares that a struct is `Send` and `Sync`, and checks that for each field. All fields must be
+/// listed.
+///
+/// Without it, the compiler walks through all types that the struct reaches, once for each future
+/// that refers to it. For the views of a member, those are nearly all types of the program.
+#[macro_export]
+macro_rules! send_and_sync {
+    ($name:ident { $($field:ident),+ $(,)? }) => {
+        // SAFETY: every field is `Send` and `Sync`, or the constant below would not compile.
+        #[allow(unsafe_code)]
+        unsafe impl Send for $name {}
+        #[allow(unsafe_code)]
+        unsafe impl Sync for $name {}
+
+        const _: fn($name) -> Box<dyn Send + Sync> = |$name { $($field),+ }| Box::new(($($field,)+));
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Starts tasks and threads.
 
 use crate::panics::{Scope, is_supervised};
+use futures::{FutureExt, future::BoxFuture};
 use std::{
     io,
     pin::Pin,
@@ -76,12 +77,17 @@ impl Task {
 
     /// Starts a task for which `tracker` can wait.
     pub fn spawn_tracked<T: Send + 'static>(
-        mut self,
+        self,
         tracker: &TaskTracker,
         work: impl Future<Output = T> + Send + 'static,
     ) {
+        self.spawn_boxed(tracker, Box::pin(work.map(drop)));
+    }
+
+    /// Not generic, so that tokio's task is compiled once for all crates.
+    fn spawn_boxed(mut self, tracker: &TaskTracker, work: BoxFuture<'static, ()>) {
         self.runtime()
-            .spawn(tracker.track_future(self.supervised(work)));
+            .spawn(tracker.track_future(Supervised { task: self, work }));
     }
 
     /// Starts work that has no end of its own, and drops it when `stop` is cancelled. An earlier

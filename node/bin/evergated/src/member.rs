@@ -165,9 +165,9 @@ async fn start_all(
         running = started => running?,
         never = status::report_start(reason) => match never {},
     };
-    evergate_admin::enrolment::answer_new_hosts(&running, config);
+    evergate_admin::enrolment::answer_new_hosts(&running.context, config);
     drop(starting);
-    evergate_acme::start(&running.handle());
+    evergate_acme::start(&running.handle);
     let monitor = Arc::new(evergate_monitor::Monitor::on_host(config));
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running, &monitor, logging::dropped_lines)?;

@@ -3,7 +3,7 @@
 use anyhow::bail;
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
-use evergate_state::{AcmeAttempt, AcmeStep, Command, Outcome, State};
+use evergate_state::{AcmeAttempt, AcmeStep, Command, Outcome};
 use instant_acme::Error;
 use std::time::Duration;
 
@@ -48,16 +48,6 @@ pub(crate) fn failure(name: &str, cause: &anyhow::Error, retry_after: Duration) 
         error,
         retry_after,
         is_account_gone,
-    }
-}
-
-/// Waits until the state meets a condition, or the log has ended.
-pub(crate) async fn until(node: &MemberHandle, is_met: impl Fn(&State) -> bool) {
-    let mut applied = node.replica.applied();
-    while !node.replica.read(&is_met) {
-        if applied.changed().await.is_err() {
-            return;
-        }
     }
 }
 

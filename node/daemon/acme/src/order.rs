@@ -4,7 +4,7 @@
 //! former owner.
 
 use crate::{
-    attempt::{commit, until},
+    attempt::commit,
     certificate,
     https::{Https, RetryAfter},
 };
@@ -12,7 +12,9 @@ use anyhow::{Context, bail, ensure};
 use evergate_handle::MemberHandle;
 use evergate_ike::{identity::Identity, policy::AcmeCertificate};
 use evergate_model::Secret;
-use evergate_state::{AcmeAccount, AcmeAttempt, AcmeOrder, AcmeStep, IssuedCertificate, State};
+use evergate_state::{
+    AcmeAccount, AcmeAttempt, AcmeOrder, AcmeStep, IssuedCertificate, State, Topic,
+};
 use evergate_tasks::Task;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
@@ -150,7 +152,11 @@ impl Job {
         commit(node, &self.attempt, challenges).await?;
         let name = self.attempt.name.clone();
         let is_answered = move |state: &State| all_listen(state, &name);
-        let _ = timeout(LISTEN_TIMEOUT, until(node, is_answered)).await;
+        let _ = timeout(
+            LISTEN_TIMEOUT,
+            node.replica.until(Topic::Cluster, is_answered),
+        )
+        .await;
         self.ask_for_validation(order).await?;
         order.poll_ready(&POLL).await?;
         commit(node, &self.attempt, AcmeStep::Challenges(BTreeMap::new())).await

@@ -10,7 +10,7 @@ use anyhow::anyhow;
 use evergate_catalog::log;
 use evergate_handle::{MemberHandle, ServedGateway};
 use evergate_ike::policy::Policy;
-use evergate_state::{AcmeAttempt, AcmeStep, State};
+use evergate_state::{AcmeAttempt, AcmeStep, State, Topic};
 use evergate_tasks::Task;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -46,7 +46,7 @@ struct Listeners {
 
 /// Runs until the log ends.
 pub(crate) async fn run(node: Arc<MemberHandle>) {
-    let mut applied = node.replica.applied();
+    let mut applied = node.replica.follow(Topic::Cluster);
     let mut served = node.served.clone();
     let mut listeners = Listeners::default();
     loop {

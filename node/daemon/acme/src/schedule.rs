@@ -3,7 +3,7 @@
 //! An owner is known to reach the outer network, and its epoch fences what it commits.
 
 use crate::{
-    attempt::{commit, failure, until},
+    attempt::{commit, failure},
     https::RetryAfter,
     order::Job,
 };
@@ -11,7 +11,7 @@ use anyhow::anyhow;
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
 use evergate_model::UnixMillis;
-use evergate_state::{AcmeAttempt, AcmeStep, Owner, State};
+use evergate_state::{AcmeAttempt, AcmeStep, Owner, State, Topic};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -35,7 +35,7 @@ enum Next {
 
 /// Runs until the log ends.
 pub(crate) async fn run(node: Arc<MemberHandle>) {
-    let mut applied = node.replica.applied();
+    let mut applied = node.replica.follow(Topic::Cluster);
     loop {
         let me = &node.me;
         let clock = &node.clock;
@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Arc<MemberHandle>) {
                 let is_over = move |state: &State| !state.is_current_attempt(&attempt);
                 tokio::select! {
                     biased;
-                    () = until(&node, is_over) => {}
+                    () = node.replica.until(Topic::Cluster, is_over) => {}
                     () = carry_out(&node, &job) => {}
                 }
                 applied.changed().await

@@ -1,26 +1,20 @@
 //! The state of the certificates that are ordered by ACME, and renewals on request.
 
-use crate::{AdminError, access::tokens::commit, blocking, certificates};
-use evergate_ike::policy::{AcmeCertificate, Policy};
-use evergate_member::running::RunningMember;
+use crate::certificates;
+use evergate_api::{AdminError, blocking, commit};
+use evergate_handle::MemberHandle;
+use evergate_ike::policy::AcmeCertificate;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{
     AcmeStatus, Certificate, RenewCertificateRequest, RenewCertificateResponse, Severity,
 };
-use evergate_state::{Acme, AcmeEntry, Command};
-use std::sync::Arc;
-
-/// The policy in force, and the state of its ACME certificates.
-pub(crate) fn current(node: &RunningMember) -> (Arc<Policy>, Arc<Acme>) {
-    node.replica
-        .read(|state| (Arc::clone(state.policy()), Arc::clone(state.acme())))
-}
+use evergate_state::{AcmeEntry, Command};
 
 /// All certificates, with the status of those that are ordered. One that has not been issued yet
 /// is listed too, at the top.
-pub(crate) async fn list(node: &RunningMember) -> Result<Vec<Certificate>, AdminError> {
-    let (policy, acme) = current(node);
-    let clock = &node.gateways.parts.local.clock;
+pub(crate) async fn list(node: &MemberHandle) -> Result<Vec<Certificate>, AdminError> {
+    let (policy, acme) = node.policy_and_orders();
+    let clock = &node.clock;
     let now = clock.now();
     let calendar = clock.calendar();
     blocking(move || {
@@ -54,7 +48,7 @@ fn unissued(wanted: &AcmeCertificate, acme: Option<AcmeStatus>) -> Certificate {
 }
 
 pub(crate) async fn renew(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: RenewCertificateRequest,
 ) -> Result<RenewCertificateResponse, AdminError> {
     commit(node, Command::RenewCertificate(request.name)).await?;
@@ -62,9 +56,9 @@ pub(crate) async fn renew(
 }
 
 /// The doctor's findings.
-pub(crate) fn findings(node: &RunningMember) -> Vec<(Severity, String)> {
-    let (policy, acme) = current(node);
-    let calendar = node.gateways.parts.local.clock.calendar();
+pub(crate) fn findings(node: &MemberHandle) -> Vec<(Severity, String)> {
+    let (policy, acme) = node.policy_and_orders();
+    let calendar = node.clock.calendar();
     let all = acme.of(&policy);
     all.filter_map(|(wanted, entry)| finding(&wanted.name, entry, calendar))
         .collect()

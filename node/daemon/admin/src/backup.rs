@@ -1,9 +1,9 @@
 //! Backups of the cluster.
 
-use crate::AdminError;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_gateway::clock;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::BackupChunk;
 use evergate_state::{Command, FormatVersion, State};
 use evergate_store::Backup;
@@ -25,15 +25,14 @@ const CHUNK_LEN: usize = 64 << 10;
 /// # Errors
 /// If there is no majority.
 pub(super) async fn take(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
 ) -> Result<BoxStream<'static, Result<BackupChunk, AdminError>>, AdminError> {
     // A no-op entry: once it is applied here, so is everything committed before it.
     let nothing = Command::PutSas {
         epoch: 0,
         records: Vec::new(),
     };
-    let proposed =
-        tokio::time::timeout(BARRIER_TIMEOUT, node.gateways.parts.log.propose(nothing)).await;
+    let proposed = tokio::time::timeout(BARRIER_TIMEOUT, node.log.propose(nothing)).await;
     proposed
         .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
         .map_err(|e| AdminError::Unavailable(e.to_string()))?;
@@ -72,16 +71,16 @@ pub(super) async fn take(
 }
 
 /// Notes that a backup was stored. The first format version has no place for that.
-pub(super) async fn confirm(node: &RunningMember) -> Result<(), AdminError> {
+pub(super) async fn confirm(node: &MemberContext) -> Result<(), AdminError> {
     match node.replica.read(State::format_version) >= FormatVersion::SECOND {
-        true => crate::access::tokens::commit(node, Command::NoteBackup(clock::calendar())).await,
+        true => evergate_api::commit(node, Command::NoteBackup(clock::calendar())).await,
         false => Ok(()),
     }
 }
 
 /// The age of the last backup.
-pub(crate) fn age(node: &RunningMember) -> Option<Duration> {
-    let now = node.gateways.parts.local.clock.now();
+pub(crate) fn age(node: &MemberContext) -> Option<Duration> {
+    let now = node.clock.now();
     node.replica
         .read(|state| state.backup_age(now, clock::calendar()))
 }

@@ -1,9 +1,10 @@
 //! Sources that have too many half-open or failed IKE SAs. Each member counts for itself. Login
 //! delays apply to the whole cluster.
 
-use crate::{AdminError, cluster::count, forward::ask_others, sas::network};
+use crate::{cluster::count, forward::ask_others, sas::network};
+use evergate_api::AdminError;
 use evergate_ike::policy::local_user;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::{
     admin::{
         BlockedLogin, BlockedSource, ListBlockedRequest, ListBlockedResponse, UnblockRequest,
@@ -21,7 +22,7 @@ const MAX_LISTED: usize = 1000;
 /// Time to wait for the cluster to forget failed logins.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn list_here(node: &RunningMember) -> ListBlockedResponse {
+pub(crate) fn list_here(node: &MemberContext) -> ListBlockedResponse {
     let blocked = node.gateways.parts.admission.blocked().into_iter();
     let sources = blocked
         .take(MAX_LISTED)
@@ -45,7 +46,7 @@ fn blocked_login((scope, wait): (&LoginScope, Duration)) -> BlockedLogin {
 }
 
 /// Ends the login delays of a name and of a network, and returns their number.
-async fn unblock_logins(node: &RunningMember, of: LoginScope) -> Result<usize, AdminError> {
+async fn unblock_logins(node: &MemberContext, of: LoginScope) -> Result<usize, AdminError> {
     let parts = &node.gateways.parts;
     let now = parts.local.clock.now();
     let waits = parts.log.read(|state| {
@@ -65,7 +66,7 @@ async fn unblock_logins(node: &RunningMember, of: LoginScope) -> Result<usize, A
     Ok(waits)
 }
 
-pub(crate) async fn list(node: &RunningMember) -> ListBlockedResponse {
+pub(crate) async fn list(node: &MemberContext) -> ListBlockedResponse {
     let mut all = list_here(node);
     let parts = &node.gateways.parts;
     let now = parts.local.clock.now();
@@ -86,7 +87,7 @@ pub(crate) async fn list(node: &RunningMember) -> ListBlockedResponse {
 }
 
 pub(crate) fn unblock_here(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &UnblockRequest,
 ) -> Result<UnblockResponse, AdminError> {
     let source = network("address", &request.address)?;
@@ -97,7 +98,7 @@ pub(crate) fn unblock_here(
 }
 
 pub(crate) async fn unblock(
-    node: &RunningMember,
+    node: &MemberContext,
     request: UnblockRequest,
 ) -> Result<UnblockResponse, AdminError> {
     let user = (!request.user.is_empty()).then(|| local_user(&request.user));

@@ -1,7 +1,7 @@
 //! The certificates and authorities of the policy, and the algorithms that it may name.
 
-use crate::error::clipped;
 use base16ct::lower::encode_string;
+use evergate_api::error::clipped;
 use evergate_ike::{
     certificate::Certificate,
     identity::Identity,

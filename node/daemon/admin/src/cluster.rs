@@ -1,18 +1,21 @@
 //! Operator requests concerning the cluster.
 
-use crate::{AdminError, forward, walk};
+use crate::forward;
+use evergate_api::{AdminError, walk};
 use evergate_cluster::raft::MemberStatus;
 use evergate_ike::policy::GatewayConfig;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::GatewayId;
-use evergate_proto::admin::{
-    ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
-    ListKeysResponse, ListMembersRequest, ListMembersResponse, Member, MemberKey, MemberStage,
-    MoveGatewayRequest, MoveGatewayResponse,
+use evergate_proto::{
+    admin::{
+        ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
+        ListKeysResponse, ListMembersRequest, ListMembersResponse, Member, MemberKey, MemberStage,
+        MoveGatewayRequest, MoveGatewayResponse,
+    },
+    forward::{call_reply::Result as Answer, call_request::Call},
 };
-use evergate_proto::forward::{call_reply::Result as Answer, call_request::Call};
 use evergate_state::{
-    Command, Enrolment, EnrolmentStage, MemberPlacement, Outcome, Refusal, State,
+    Command, Enrolment, EnrolmentStage, MemberPlacement, Outcome, Refusal, State, Topic,
 };
 use std::{
     sync::Arc,
@@ -28,7 +31,7 @@ evergate_catalog::limits! {
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The members, with the acknowledgements and lags that the leader reports.
-pub(super) async fn members(node: &RunningMember) -> ListMembersResponse {
+pub(super) async fn members(node: &MemberContext) -> ListMembersResponse {
     let mut listed = members_here(node);
     let leader = node.replica.cluster().leader().borrow().clone();
     let Some(leader) = leader.filter(|leader| leader.name != node.name) else {
@@ -48,7 +51,7 @@ pub(super) async fn members(node: &RunningMember) -> ListMembersResponse {
 }
 
 /// The members, as far as this member knows by itself.
-pub(super) fn members_here(node: &RunningMember) -> ListMembersResponse {
+pub(super) fn members_here(node: &MemberContext) -> ListMembersResponse {
     let ike_sas = |state: &State, name: &str| {
         let has = |g: &evergate_state::GatewayOwnership| {
             g.owner.as_ref().is_some_and(|o| o.member == name)
@@ -56,7 +59,7 @@ pub(super) fn members_here(node: &RunningMember) -> ListMembersResponse {
         let own = state.gateways().filter(|(_, g)| has(g));
         own.map(|(id, _)| state.established(id)).sum()
     };
-    let now = node.gateways.parts.local.clock.now();
+    let now = node.clock.now();
     let mut members: Vec<Member> = node.replica.read(|state| {
         let all = node.replica.cluster().members();
         let coming = state
@@ -106,7 +109,7 @@ pub(super) fn members_here(node: &RunningMember) -> ListMembersResponse {
 }
 
 /// The cluster keys.
-pub(super) fn keys(node: &RunningMember) -> ListKeysResponse {
+pub(super) fn keys(node: &MemberContext) -> ListKeysResponse {
     let keys = node.replica.read(|state| {
         let of = |name: &str| {
             let keys = state.keys_of(name).cloned().unwrap_or_default();
@@ -141,7 +144,7 @@ fn stage(state: &State, member: &MemberStatus) -> MemberStage {
 }
 
 /// The virtual gateways.
-pub(super) async fn gateways(node: &RunningMember) -> ListGatewaysResponse {
+pub(super) async fn gateways(node: &MemberContext) -> ListGatewaysResponse {
     let gateways: Vec<ClusterGateway> = walk::piece(&node.replica, |state| {
         let policy = state.policy();
         if policy.gateways.is_empty() {
@@ -180,7 +183,7 @@ pub(super) fn count(n: usize) -> u32 {
 
 /// Moves a gateway and waits for the move to complete.
 pub(super) async fn move_gateway(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: MoveGatewayRequest,
 ) -> Result<MoveGatewayResponse, AdminError> {
     let policy = node.gateways.parts.policy.load_full();
@@ -204,8 +207,9 @@ pub(super) async fn move_gateway(
         node.coordinator
             .ask_to_move(gateway, &request.member)
             .await?;
-        let mut applied = node.replica.applied();
-        let moved = applied.wait_for(|_| node.replica.read(there).is_some());
+        let moved = node
+            .replica
+            .until(Topic::Cluster, |state| there(state).is_some());
         if tokio::time::timeout(RETRY_INTERVAL, moved).await.is_err() && Instant::now() >= deadline
         {
             return Err(AdminError::TimedOut("the gateway has not moved yet".into()));
@@ -215,7 +219,7 @@ pub(super) async fn move_gateway(
 
 /// Drains a member and waits until it has no gateways, or undoes the drain.
 pub(super) async fn drain(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: DrainMemberRequest,
 ) -> Result<DrainMemberResponse, AdminError> {
     if !request.undo && node.coordinator.is_alone() {
@@ -237,7 +241,7 @@ pub(super) async fn drain(
         member: request.member.clone(),
         draining: !request.undo,
     };
-    match node.gateways.parts.log.propose(command).await {
+    match node.log.propose(command).await {
         Ok(Outcome::Refused(Refusal::UnknownMember(name))) => return Err(no_member(&name)),
         Ok(Outcome::Refused(refusal)) => {
             return Err(AdminError::Refused(refusal.to_string()));
@@ -248,11 +252,9 @@ pub(super) async fn drain(
     if request.undo {
         return Ok(DrainMemberResponse { moved: 0 });
     }
-    let mut applied = node.replica.applied();
-    let empty = applied.wait_for(|_| node.replica.read(has) == 0);
+    let empty = node.replica.until(Topic::Cluster, |state| has(state) == 0);
     match tokio::time::timeout(MAX_WAIT, empty).await {
-        Ok(Ok(_)) => Ok(DrainMemberResponse { moved: before }),
-        Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
+        Ok(()) => Ok(DrainMemberResponse { moved: before }),
         Err(_) => Err(AdminError::TimedOut(
             "the member still has gateways; still trying".into(),
         )),
@@ -269,7 +271,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Hands this process's gateways over, and waits until it has none.
 async fn drain_until_restart(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &DrainMemberRequest,
 ) -> Result<DrainMemberResponse, AdminError> {
     let name = &node.name;
@@ -281,11 +283,11 @@ async fn drain_until_restart(
     let owned = |state: &State| state.gateways_of(name);
     let moved = count(node.replica.read(owned));
     node.coordinator.leave();
-    let mut applied = node.replica.applied();
-    let empty = applied.wait_for(|_| node.replica.read(owned) == 0);
+    let empty = node
+        .replica
+        .until(Topic::Cluster, |state| owned(state) == 0);
     match tokio::time::timeout(DRAIN_TIMEOUT, empty).await {
-        Ok(Ok(_)) => Ok(DrainMemberResponse { moved }),
-        Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
+        Ok(()) => Ok(DrainMemberResponse { moved }),
         Err(_) => Err(AdminError::TimedOut(
             "no other member has taken the gateways; still trying".into(),
         )),

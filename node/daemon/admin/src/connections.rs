@@ -1,13 +1,15 @@
 //! The configured connections and children, with their state in the cluster.
 
-use crate::observed::ClusterView;
-use crate::{AdminError, events, failures::ClusterFailures, search::Search, walk};
+use crate::{events, failures::ClusterFailures, lookup::candidates, observed::ClusterView};
+use evergate_api::{AdminError, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
 use evergate_ike::policy;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_monitor::Monitor;
-use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
-use evergate_proto::forward::ObserveRequest;
+use evergate_proto::{
+    admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState},
+    forward::ObserveRequest,
+};
 use evergate_state::{ConnectionCounts, Event, EventKind, PackedEvent, State};
 use futures::{
     StreamExt,
@@ -42,27 +44,9 @@ impl Activity {
     }
 }
 
-/// The positions of the connections that a request's page can have, as far as the policy decides.
-pub(crate) fn candidates(
-    policy: &policy::Policy,
-    request: &ListConnectionsRequest,
-) -> Result<Vec<usize>, AdminError> {
-    let names = Vec::from_iter(policy.connections.iter().map(|c| c.name.as_str()));
-    let search = Search::new(&request.search)?;
-    let mut positions = search.positions(&names, request.after.as_deref())?;
-    if let Some(name) = &request.name {
-        crate::lookup::connection(policy, name)?;
-        positions.retain(|at| names[*at] == name.as_str());
-    }
-    if request.state() == TunnelState::Unspecified {
-        positions.truncate(walk::page(request.page_size));
-    }
-    Ok(positions)
-}
-
 /// The connections that a request asks for.
 pub(crate) async fn list(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     monitor: &Monitor,
     request: ListConnectionsRequest,
 ) -> Result<BoxStream<'static, Connection>, AdminError> {
@@ -130,7 +114,7 @@ fn activities(state: &State, policy: &policy::Policy, positions: &[usize]) -> Ve
 
 /// The latest failure among the kept events, with its number, by connection. A failure after which
 /// an IKE SA has come up explains nothing any more.
-fn last_failures(node: &RunningMember) -> HashMap<String, (u64, Event)> {
+fn last_failures(node: &MemberContext) -> HashMap<String, (u64, Event)> {
     let failures: Vec<(u64, PackedEvent)> = node.replica.read_piece(|state| {
         let is_outcome = |kind| {
             matches!(

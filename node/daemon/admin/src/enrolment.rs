@@ -1,13 +1,11 @@
 //! Gives a host that presents a join token the files that it needs as a member (`evergate join`).
 
-use crate::{
-    AdminError,
-    members::{addresses_for_joining, check_new_member},
-};
+use crate::members::{addresses_for_joining, check_new_member};
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_config::{Config, inherited::InheritedSettings};
 use evergate_interconnect::{JoinToken, enrolment::Application};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::MemberKey;
 use evergate_proto::cluster::{EnrolReply, EnrolRequest};
 use evergate_provision::{
@@ -46,14 +44,14 @@ impl SharedFiles {
 }
 
 /// Answers requests for enrolment from now on, if the member has the key of the cluster CA.
-pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
+pub fn answer_new_hosts(node: &Arc<MemberContext>, config: &Config) {
     let Some(files) = SharedFiles::of(config).map(Arc::new) else {
         return;
     };
     // The cluster outlives the member: the handler must not keep the member alive.
     let weak = Arc::downgrade(node);
-    node.coordinator
-        .cluster
+    node.replica
+        .cluster()
         .on_enrolment(Arc::new(move |application| {
             let node = weak.upgrade();
             let files = Arc::clone(&files);
@@ -78,7 +76,7 @@ pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
 /// Nothing is revealed or committed before the token is found valid, and no key is given out before
 /// the claim is committed.
 async fn enrol(
-    node: &RunningMember,
+    node: &MemberContext,
     files: &SharedFiles,
     application: &Application,
 ) -> Result<EnrolReply, AdminError> {
@@ -88,7 +86,7 @@ async fn enrol(
     let name = &request.name;
     let address = &request.address;
     let digest = token.digest();
-    let now = node.gateways.parts.local.clock.now();
+    let now = node.clock.now();
     let invited = node
         .replica
         .read(|s| s.claimable(name, &digest, now).map(|(_, e)| e.clone()));
@@ -112,7 +110,7 @@ async fn enrol(
     if token.is_for_arbiter() && !is_arbiter {
         return Err(AdminError::Refused("the token is for an arbiter".into()));
     }
-    let members = node.coordinator.cluster.members();
+    let members = node.replica.cluster().members();
     check_new_member(&members, name, address, invited.replaces.as_deref())?;
     let mut reply = credentials(node, files, &request, &application.public_key)?;
     reply.addresses = addresses_for_joining(&members);
@@ -153,7 +151,7 @@ fn refused(refusal: &Refusal) -> AdminError {
 
 /// The files for a member, or the certificate for an arbiter.
 fn credentials(
-    node: &RunningMember,
+    node: &MemberContext,
     files: &SharedFiles,
     request: &EnrolRequest,
     public_key: &[u8],

@@ -1,10 +1,10 @@
 //! Connection failures: their causes and the recovery in progress. Only the member that serves a
 //! connection knows its failures, so the other members are queried.
 
-use crate::{connections, forward::ask_others};
+use crate::{forward::ask_others, lookup};
 use evergate_gateway::clock::calendar;
 use evergate_ike::record::ChildState;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::{
     admin::{Attempts, ExplainedFailure, ListConnectionsRequest},
     forward::{
@@ -39,7 +39,7 @@ pub(crate) struct ClusterFailures {
 
 impl ClusterFailures {
     /// Asks all members about the connections that a request names.
-    pub(crate) async fn gather(node: &RunningMember, request: &ListConnectionsRequest) -> Self {
+    pub(crate) async fn gather(node: &MemberContext, request: &ListConnectionsRequest) -> Self {
         let mut all = Self::default();
         all.add(here(node, request).await);
         for (_, answer) in ask_others(node, &Call::ConnectionFailures(request.clone())).await {
@@ -74,14 +74,14 @@ impl ClusterFailures {
 
 /// The failures of the connections that this member serves.
 pub(crate) async fn here(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &ListConnectionsRequest,
 ) -> ConnectionFailures {
     let unresponsive = unresponsive(node).await;
     let parts = &node.gateways.parts;
     let services = node.gateways.all();
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
-    let asked = connections::candidates(&policy, request).unwrap_or_default();
+    let asked = lookup::candidates(&policy, request).unwrap_or_default();
     let asked = asked
         .into_iter()
         .map(|at| policy.connections[at].name.as_str());
@@ -121,7 +121,7 @@ pub(crate) async fn here(
 }
 
 /// Counts the SAs whose peers do not answer this member, by connection.
-async fn unresponsive(node: &RunningMember) -> HashMap<String, UnresponsiveSas> {
+async fn unresponsive(node: &MemberContext) -> HashMap<String, UnresponsiveSas> {
     let mut all: HashMap<String, UnresponsiveSas> = HashMap::new();
     for service in node.gateways.all() {
         for peer in service.unresponsive_peers().await {

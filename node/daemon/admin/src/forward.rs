@@ -3,15 +3,15 @@
 
 use super::operations;
 use crate::{
-    AdminError,
     capture::{self, CaptureStream},
     lookup,
 };
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::ClusterError;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
 use evergate_ownership::paths::PathStatus;
 use evergate_proto::{
@@ -58,7 +58,7 @@ enum ServedBy {
 
 /// Sets up a Child SA, here or at the member that serves its gateway.
 pub(super) async fn initiate(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: InitiateRequest,
 ) -> Result<InitiateResponse, AdminError> {
     let gateway = operations::gateway_of_initiation(node, &request)?;
@@ -73,7 +73,7 @@ pub(super) async fn initiate(
 
 /// Rekeys an SA, here or at the member that serves it.
 pub(super) async fn rekey(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: RekeyRequest,
 ) -> Result<RekeyResponse, AdminError> {
     let sa = match request.target {
@@ -93,7 +93,7 @@ pub(super) async fn rekey(
 
 /// Redirects a peer, here or at the member that serves it.
 pub(super) async fn redirect(
-    node: &RunningMember,
+    node: &MemberContext,
     request: RedirectPeer,
 ) -> Result<(), AdminError> {
     let gateway = lookup::gateway_of_sa(node, SaId(request.ike))?;
@@ -108,7 +108,7 @@ pub(super) async fn redirect(
 
 /// Has the owner of a gateway trace a packet, if that is another member.
 pub(super) async fn trace(
-    node: &RunningMember,
+    node: &MemberContext,
     gateway: GatewayId,
     request: &TracePacketRequest,
 ) -> Result<Option<TracePacketResponse>, AdminError> {
@@ -123,13 +123,13 @@ pub(super) async fn trace(
 
 /// Starts a capture, here or at the member that serves the SA.
 pub(super) async fn capture(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: CaptureRequest,
 ) -> Result<CaptureStream, AdminError> {
     let ServedBy::At(member) = served_by(node, capture::gateway(node, &request)?)? else {
         return capture::begin(node, &request);
     };
-    let cluster = &node.coordinator.cluster;
+    let cluster = node.replica.cluster();
     let begun = cluster
         .forward_capture(&member, request, REPLY_TIMEOUT)
         .await;
@@ -157,7 +157,7 @@ fn capture_error(member: &str, refusal: Refusal) -> AdminError {
 /// Fetches other members' data plane counters for the Child SAs of these records, by SPI. A member
 /// that does not answer is added to `silent`, and members in that list are not asked.
 pub(super) async fn counters(
-    node: &RunningMember,
+    node: &MemberContext,
     records: &[Arc<Record>],
     silent: &mut BTreeSet<String>,
 ) -> HashMap<u32, ChildStats> {
@@ -185,7 +185,7 @@ pub(super) async fn counters(
 }
 
 /// The answers of all other members, by name.
-pub(super) async fn ask_others(node: &RunningMember, call: &Call) -> Vec<(String, Option<Answer>)> {
+pub(super) async fn ask_others(node: &MemberContext, call: &Call) -> Vec<(String, Option<Answer>)> {
     let members = node.replica.cluster().serving_members().into_iter();
     let asked = members
         .filter(|m| m.name != node.name)
@@ -197,7 +197,7 @@ pub(super) async fn ask_others(node: &RunningMember, call: &Call) -> Vec<(String
 }
 
 /// Asks another member for something that it knows at once. `None` if it does not answer in time.
-pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) -> Option<Answer> {
+pub(super) async fn ask_briefly(node: &MemberContext, member: &str, call: Call) -> Option<Answer> {
     let failed =
         |error: &_| log!(ForwardFailed, member, %error, "cannot fetch another member's counters");
     probe(node, member, call).await.inspect_err(failed).ok()?
@@ -205,12 +205,12 @@ pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) 
 
 /// Like [`ask_briefly`], for callers to whom a member that is down is no reason for a warning.
 pub(super) async fn probe(
-    node: &RunningMember,
+    node: &MemberContext,
     member: &str,
     call: Call,
 ) -> Result<Option<Answer>, ClusterError> {
     let request = CallRequest { call: Some(call) };
-    let cluster = &node.coordinator.cluster;
+    let cluster = node.replica.cluster();
     let mut reply = pin!(cluster.forward(member, request, COUNTERS_TIMEOUT));
     loop {
         if let Ok(reply) = timeout(PATIENCE, &mut reply).await {
@@ -228,7 +228,7 @@ pub(super) fn is_silent(path: &PathStatus) -> bool {
 }
 
 /// Whether all paths to a member are silent.
-pub(super) fn is_unreachable(node: &RunningMember, member: &str) -> bool {
+pub(super) fn is_unreachable(node: &MemberContext, member: &str) -> bool {
     let paths = node.replica.cluster().paths();
     paths
         .get(member)
@@ -236,7 +236,7 @@ pub(super) fn is_unreachable(node: &RunningMember, member: &str) -> bool {
 }
 
 /// Returns the member that serves a gateway, or an error if there is none.
-fn served_by(node: &RunningMember, gateway: GatewayId) -> Result<ServedBy, AdminError> {
+fn served_by(node: &MemberContext, gateway: GatewayId) -> Result<ServedBy, AdminError> {
     if node.gateways.get(gateway).is_some() {
         return Ok(ServedBy::Here);
     }
@@ -251,7 +251,7 @@ fn served_by(node: &RunningMember, gateway: GatewayId) -> Result<ServedBy, Admin
 
 /// Forwards a call for a gateway to another member.
 async fn ask(
-    node: &RunningMember,
+    node: &MemberContext,
     gateway: GatewayId,
     member: &str,
     call: Call,
@@ -263,7 +263,7 @@ async fn ask(
         ))
     };
     let request = CallRequest { call: Some(call) };
-    let cluster = &node.coordinator.cluster;
+    let cluster = node.replica.cluster();
     let reply = cluster.forward(member, request, REPLY_TIMEOUT).await;
     match reply.map_err(|e| silent(&e))?.result {
         Some(Answer::Refusal(refusal)) => Err(refusal.into()),

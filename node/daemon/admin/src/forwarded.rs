@@ -1,10 +1,11 @@
 //! Handles the requests that other members [forward](crate::forward) to this member.
 
 use crate::{
-    AdminError, blocked, capture, cluster,
+    blocked, capture, cluster,
     doctor::{self, Doctor},
     failures, health, listing, members, observed, operations,
 };
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::{CaptureHandler, ForwardHandler};
 use evergate_member::running::RunningMember;
@@ -51,8 +52,8 @@ pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
         }
         .boxed()
     });
-    node.coordinator.cluster.on_forward(handler);
-    node.coordinator.cluster.on_capture(capture_handler(node));
+    node.replica.cluster().on_forward(handler);
+    node.replica.cluster().on_capture(capture_handler(node));
 }
 
 /// Starts the captures that other members forward. They have entered the call in the audit log.
@@ -72,7 +73,7 @@ fn capture_handler(node: &Arc<RunningMember>) -> CaptureHandler {
             "handling a request to capture, forwarded by {from}"
         );
         let _entered = runtime.as_ref().map(Handle::enter);
-        let chunks = capture::begin(&node, &request).map_err(Refusal::from)?;
+        let chunks = capture::begin(&node.context, &request).map_err(Refusal::from)?;
         Ok(chunks.map_err(Refusal::from).boxed())
     })
 }
@@ -93,12 +94,12 @@ async fn answer(
     match request.call {
         Some(Call::Initiate(request)) => {
             said("initiate");
-            let done = operations::initiate(node, request).await;
+            let done = operations::initiate(&node.context, request).await;
             done.map(Answer::Initiate)
         }
         Some(Call::Rekey(request)) => {
             said("rekey");
-            let done = operations::rekey(node, request).await;
+            let done = operations::rekey(&node.context, request).await;
             done.map(Answer::Rekey)
         }
         Some(Call::Redirect(request)) => {
@@ -115,9 +116,11 @@ async fn answer(
         Some(Call::Observe(request)) => {
             Ok(Answer::Observe(doctor.monitor.observed(node, &request)))
         }
-        Some(Call::TracePacket(request)) => observed::trace_here(node, &doctor.monitor, &request)
-            .await
-            .map(Answer::TracePacket),
+        Some(Call::TracePacket(request)) => {
+            observed::trace_here(&node.context, &doctor.monitor, &request)
+                .await
+                .map(Answer::TracePacket)
+        }
         Some(Call::Members(_)) => Ok(Answer::Members(cluster::members_here(node))),
         Some(Call::Readiness(_)) => Ok(Answer::Readiness(health::cluster::readiness(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
@@ -129,7 +132,7 @@ async fn answer(
             | Call::SetMemberAddress(_)),
         ) => {
             said("change the membership");
-            members::run_as_leader(node, call).await
+            members::run_as_leader(&node.context, call).await
         }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(

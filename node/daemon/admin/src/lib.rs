@@ -3,27 +3,19 @@
 
 mod access;
 mod acme;
-mod address_history;
-mod admission;
 mod arguments;
-mod audit;
-mod background;
 mod backup;
 mod blocked;
 mod capture;
 mod certificates;
 pub mod check;
-mod client_settings;
 mod cluster;
 mod config;
 mod connections;
-mod console_certificate;
 mod doctor;
 pub mod enrolment;
 mod environment;
-mod error;
 mod events;
-mod explain;
 mod failures;
 mod forward;
 mod forwarded;
@@ -39,15 +31,13 @@ mod members;
 mod observed;
 mod operations;
 mod peer_settings;
-mod people;
 mod pki;
 mod pools;
-mod portal;
-mod provider_test;
+mod portal_marker;
+mod portal_socket;
 mod redirect;
 mod reload;
 mod sas;
-mod search;
 mod served;
 mod server;
 mod service;
@@ -56,15 +46,12 @@ mod subject;
 mod terminate;
 mod unheard;
 mod upgrade;
-mod users;
-mod walk;
 
 pub use environment::HostEnvironment;
-pub use error::AdminError;
+pub use evergate_api::AdminError;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};
 
-use background::blocking;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
     AddMemberRequest, RemoveMemberRequest, TerminateRequest, terminate_request::Target,
@@ -95,7 +82,7 @@ pub async fn add_member(
         learner,
         ..AddMemberRequest::default()
     };
-    let added = members::add(node, request).await;
+    let added = members::add(&node.context, request).await;
     added.map(|a| a.token)
 }
 
@@ -108,7 +95,7 @@ pub async fn remove_member(node: &Arc<RunningMember>, name: &str) -> Result<(), 
         name: name.to_owned(),
         ..RemoveMemberRequest::default()
     };
-    let removed = members::remove(node, request).await;
+    let removed = members::remove(&node.context, request).await;
     removed.map(drop)
 }
 
@@ -121,6 +108,6 @@ pub async fn terminate_identity(
     identity: &str,
 ) -> Result<(), AdminError> {
     let target = Some(Target::Identity(identity.to_owned()));
-    let terminated = terminate::terminate(node, TerminateRequest { target }).await;
+    let terminated = terminate::terminate(&node.context, TerminateRequest { target }).await;
     terminated.map(drop)
 }

@@ -1,6 +1,7 @@
 //! Status and SA listings, from the replicated state and the data plane.
 
-use crate::{cluster::count, forward, walk};
+use crate::{cluster::count, forward};
+use evergate_api::walk;
 use evergate_dataplane::{ChildStats, Drops};
 use evergate_gateway::{clock::millis, service::GatewayService};
 use evergate_ike::{
@@ -8,7 +9,7 @@ use evergate_ike::{
     proposal::{EspProposal, IkeProposal},
     record::{ChildRecord, ChildState, Phase, Record, Role},
 };
-use evergate_member::{relay::RelayedPackets, running::RunningMember};
+use evergate_member::{cluster::MemberContext, relay::RelayedPackets};
 use evergate_proto::{
     admin::{self, ChildSaState, GetStatusResponse, IkePhase, IkeSa},
     forward::{call_reply::Result as Answer, call_request::Call},
@@ -18,7 +19,7 @@ use evergate_store::Latencies;
 use std::{collections::HashMap, time::Duration};
 
 /// Returns this member's status.
-pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
+pub(super) async fn status(node: &MemberContext) -> GetStatusResponse {
     let admission = &node.gateways.parts.admission;
     let mut status = GetStatusResponse {
         member: node.name.clone(),
@@ -29,7 +30,7 @@ pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
             .iter()
             .map(|s| gateway(node, s))
             .collect(),
-        uptime_ms: node.gateways.parts.local.clock.uptime_millis(),
+        uptime_ms: node.clock.uptime_millis(),
         data_plane: Some(data_plane(node)),
         ike_drops: labelled(admission.drops.nonzero()),
         redirects_sent: labelled(admission.redirects.sent.nonzero()),
@@ -68,7 +69,7 @@ pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
     status
 }
 
-fn data_plane(node: &RunningMember) -> admin::DataPlane {
+fn data_plane(node: &MemberContext) -> admin::DataPlane {
     let totals = node.gateways.parts.plane.totals();
     admin::DataPlane {
         name: node.gateways.parts.plane.capabilities().name.to_owned(),
@@ -84,7 +85,7 @@ fn data_plane(node: &RunningMember) -> admin::DataPlane {
 }
 
 /// Returns the counters of relaying, unless they are all zero and no gateway is shared.
-fn relaying(node: &RunningMember) -> Option<admin::Relaying> {
+fn relaying(node: &MemberContext) -> Option<admin::Relaying> {
     let packets = |counts: RelayedPackets| admin::RelayedPackets {
         esp: counts.esp,
         ike: counts.ike,
@@ -107,16 +108,16 @@ fn relaying(node: &RunningMember) -> Option<admin::Relaying> {
 }
 
 /// Returns the traffic that this member's data plane has carried.
-pub(super) fn traffic_here(node: &RunningMember) -> admin::MemberTraffic {
+pub(super) fn traffic_here(node: &MemberContext) -> admin::MemberTraffic {
     admin::MemberTraffic {
         member: node.name.clone(),
-        uptime_ms: node.gateways.parts.local.clock.uptime_millis(),
+        uptime_ms: node.clock.uptime_millis(),
         data_plane: Some(data_plane(node)),
     }
 }
 
 /// Returns the traffic that the data planes of all members have carried.
-pub(super) async fn traffic(node: &RunningMember) -> admin::ListTrafficResponse {
+pub(super) async fn traffic(node: &MemberContext) -> admin::ListTrafficResponse {
     let mut all = admin::ListTrafficResponse::default();
     all.members.push(traffic_here(node));
     let call = Call::Traffic(admin::ListTrafficRequest {});
@@ -131,7 +132,7 @@ pub(super) async fn traffic(node: &RunningMember) -> admin::ListTrafficResponse 
 }
 
 /// A virtual gateway that this process serves.
-fn gateway(node: &RunningMember, service: &GatewayService) -> admin::Gateway {
+fn gateway(node: &MemberContext, service: &GatewayService) -> admin::Gateway {
     let policy = service.parts.policy.load();
     let config = policy.gateways.iter().find(|g| g.id == service.gateway);
     admin::Gateway {
@@ -165,7 +166,7 @@ pub(super) fn phase(record: &Record) -> IkePhase {
 }
 
 /// An IKE SA as operators see it, without the member that serves it and without statistics.
-pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
+pub(super) fn ike_sa(node: &MemberContext, record: &Record) -> IkeSa {
     let mut sa = IkeSa {
         id: record.id.0,
         remote_spi: record.remote_spi,
@@ -177,7 +178,7 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
         nat_local: record.path.nat_local,
         nat_remote: record.path.nat_remote,
         tcp: record.path.transport.is_tcp(),
-        created_ms: node.gateways.parts.local.clock.shown(record.created),
+        created_ms: node.clock.shown(record.created),
         revision: record.revision,
         inbound_next: record.inbound.next,
         outbound_next: record.outbound.next,
@@ -187,44 +188,38 @@ pub(super) fn ike_sa(node: &RunningMember, record: &Record) -> IkeSa {
         Phase::Established(e) => {
             sa.local_id = e.local_id.to_string();
             sa.remote_id = e.remote_id.to_string();
-            let now = node.gateways.parts.local.clock.now();
+            let now = node.clock.now();
             sa.redirectable = record.check_redirectable(now).is_ok();
             sa.suite = ike_suite(e.suite);
             sa.downgrade_prevention = e.full_transcript;
             sa.crash_detection = e.qcd.peer_token.is_some();
-            sa.authenticated_ms = Some(node.gateways.parts.local.clock.shown(e.authenticated));
-            sa.rekey_at_ms = e.rekey_at.map(|t| node.gateways.parts.local.clock.shown(t));
-            sa.expires_at_ms = e
-                .expires_at
-                .map(|t| node.gateways.parts.local.clock.shown(t));
+            sa.authenticated_ms = Some(node.clock.shown(e.authenticated));
+            sa.rekey_at_ms = e.rekey_at.map(|t| node.clock.shown(t));
+            sa.expires_at_ms = e.expires_at.map(|t| node.clock.shown(t));
             if let Some(login) = &e.login {
                 (sa.user, sa.groups) = (login.user.clone(), login.grant.groups.clone());
             }
             sa.resumed = e.resumed.is_some();
-            sa.ticket_expires_at_ms = e
-                .ticket_expires_at()
-                .map(|t| node.gateways.parts.local.clock.shown(t));
+            sa.ticket_expires_at_ms = e.ticket_expires_at().map(|t| node.clock.shown(t));
             sa.peer_vips = e.peer_vips.iter().map(ToString::to_string).collect();
             sa.our_vips = e.our_vips.iter().map(ToString::to_string).collect();
             sa.children = e.children.iter().map(|c| child_sa(node, c)).collect();
         }
         Phase::HalfOpen(h) => {
             sa.suite = ike_suite(h.negotiated.suite);
-            sa.expires_at_ms = Some(node.gateways.parts.local.clock.shown(h.expires_at));
+            sa.expires_at_ms = Some(node.clock.shown(h.expires_at));
         }
         Phase::AuthSent(a) => {
             sa.suite = ike_suite(a.negotiated.suite);
             sa.local_id = a.local_id.to_string();
         }
-        Phase::Closed(c) => {
-            sa.expires_at_ms = Some(node.gateways.parts.local.clock.shown(c.expires_at))
-        }
+        Phase::Closed(c) => sa.expires_at_ms = Some(node.clock.shown(c.expires_at)),
         Phase::InitSent(_) | Phase::Intermediate(_) => {}
     }
     sa
 }
 
-fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
+fn child_sa(node: &MemberContext, child: &ChildRecord) -> admin::ChildSa {
     let child_state = match child.state {
         ChildState::Standby => ChildSaState::Standby,
         ChildState::Live => ChildSaState::Live,
@@ -239,13 +234,9 @@ fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
         wesp: child.suite.wesp,
         local_ts: child.local_ts.iter().map(ToString::to_string).collect(),
         remote_ts: child.remote_ts.iter().map(ToString::to_string).collect(),
-        created_ms: node.gateways.parts.local.clock.shown(child.created),
-        rekey_at_ms: child
-            .rekey_at
-            .map(|t| node.gateways.parts.local.clock.shown(t)),
-        expires_at_ms: child
-            .expires_at
-            .map(|t| node.gateways.parts.local.clock.shown(t)),
+        created_ms: node.clock.shown(child.created),
+        rekey_at_ms: child.rekey_at.map(|t| node.clock.shown(t)),
+        expires_at_ms: child.expires_at.map(|t| node.clock.shown(t)),
         per_cpu: child.per_cpu.is_some(),
         cpu: child.cpu().map(u32::from),
         stats: None,
@@ -255,14 +246,14 @@ fn child_sa(node: &RunningMember, child: &ChildRecord) -> admin::ChildSa {
 }
 
 /// Returns the local data plane's counters for a Child SA.
-pub(super) fn counted(node: &RunningMember, spi_in: u32) -> Option<admin::ChildStats> {
+pub(super) fn counted(node: &MemberContext, spi_in: u32) -> Option<admin::ChildStats> {
     let plane = &node.gateways.parts.plane;
     let stats = plane.stats(spi_in)?;
     let detour = plane.directory().and_then(|d| d.detour_of(spi_in));
     Some(child_stats(&stats, detour.map(|detour| detour.member)))
 }
 
-fn commits(node: &RunningMember) -> admin::Commits {
+fn commits(node: &MemberContext) -> admin::Commits {
     let stats = node.replica.stats();
     admin::Commits {
         entries: stats.commits,

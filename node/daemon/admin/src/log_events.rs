@@ -54,22 +54,6 @@ evergate_catalog::events! {
     /// The administration API has stopped. Tunnels are not affected.
     /// Remedy: Restart the member.
     ERROR ApiFailed = "api-failed",
-    /// A person has signed in at the portal.
-    INFO PersonSignedIn = "person-signed-in",
-    /// A person has ended a session of the portal. The sign-in stays fresh.
-    INFO PersonSignedOut = "person-signed-out",
-    /// A password, code, link or token was refused at the portal, or a limit was reached. `user` is
-    /// empty unless the claimed name has an account. Rate-limited.
-    INFO PortalRefused = "portal-refused",
-    /// A person's right password has come with so many wrong one-time codes that all codes are
-    /// refused for a while. Rate-limited.
-    /// Remedy: Somebody else may know the password. Replace it with `ctl user invite`, or end the
-    /// delay with `ctl unblock --user`.
-    WARN CodesGuessed = "codes-guessed",
-    /// A person has added a device at the portal.
-    INFO DeviceAdded = "device-added",
-    /// A person has removed a device at the portal.
-    INFO DeviceRemoved = "device-removed",
     /// The socket for the web console or the portal could not be created. Tunnels are not affected.
     /// Remedy: Check the path of `--console` or `--portal` and its directory, and restart the
     /// member.

@@ -1,6 +1,7 @@
 //! Reads and changes what a running member logs.
 
-use crate::{AdminError, doctor::Doctor};
+use crate::doctor::Doctor;
+use evergate_api::AdminError;
 use evergate_proto::admin::{SetLogFilterRequest, SetLogFilterResponse};
 
 /// Maximum length of a log filter, in bytes.

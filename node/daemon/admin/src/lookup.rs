@@ -1,12 +1,13 @@
 //! Finds the connections, SAs and gateways that a request names.
 
-use crate::AdminError;
+use evergate_api::{AdminError, search::Search, walk};
 use evergate_ike::{
     policy::{Connection, Policy, RedirectPolicy},
     wire::GatewayIdentity,
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
+use evergate_proto::admin::{ListConnectionsRequest, TunnelState};
 
 /// The connection of this name.
 pub(crate) fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, AdminError> {
@@ -15,7 +16,7 @@ pub(crate) fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Conne
 }
 
 /// The gateway of an IKE SA.
-pub(crate) fn gateway_of_sa(node: &RunningMember, sa: SaId) -> Result<GatewayId, AdminError> {
+pub(crate) fn gateway_of_sa(node: &MemberContext, sa: SaId) -> Result<GatewayId, AdminError> {
     let gateway = node
         .replica
         .read(|state| state.sa(sa).map(|record| record.gateway));
@@ -23,14 +24,14 @@ pub(crate) fn gateway_of_sa(node: &RunningMember, sa: SaId) -> Result<GatewayId,
 }
 
 /// The IKE SA that a Child SA belongs to.
-pub(crate) fn owner(node: &RunningMember, spi: u32) -> Result<SaId, AdminError> {
+pub(crate) fn owner(node: &MemberContext, spi: u32) -> Result<SaId, AdminError> {
     node.replica
         .read(|state| state.spi_owner(spi))
         .ok_or_else(|| AdminError::NotFound(format!("there is no Child SA 0x{spi:08x}")))
 }
 
 /// Builds the error for a gateway that is not served, or has just moved away.
-pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError {
+pub(crate) fn not_served(node: &MemberContext, gateway: GatewayId) -> AdminError {
     let name = name_of(node, gateway);
     let owner = node
         .replica
@@ -44,14 +45,14 @@ pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError
 }
 
 /// Returns a gateway's display name.
-pub(crate) fn name_of(node: &RunningMember, gateway: GatewayId) -> String {
+pub(crate) fn name_of(node: &MemberContext, gateway: GatewayId) -> String {
     let policy = node.gateways.parts.policy.load();
     policy.gateway_name(gateway).to_owned()
 }
 
 /// Reads a destination. A host name needs a dot, so that a mistyped gateway is not taken for one.
 pub(crate) fn redirect_target(
-    node: &RunningMember,
+    node: &MemberContext,
     to: Option<&str>,
 ) -> Result<RedirectPolicy, AdminError> {
     let Some(text) = to else {
@@ -64,12 +65,30 @@ pub(crate) fn redirect_target(
     }
 }
 
-pub(crate) fn gateway_named(node: &RunningMember, name: &str) -> Result<GatewayId, AdminError> {
+pub(crate) fn gateway_named(node: &MemberContext, name: &str) -> Result<GatewayId, AdminError> {
     let mut all = all_gateways(node).into_iter();
     let found = all.find(|gateway| name_of(node, *gateway) == name);
     found.ok_or_else(|| AdminError::NotFound(format!("there is no gateway {name:?}")))
 }
 
-pub(crate) fn all_gateways(node: &RunningMember) -> Vec<GatewayId> {
+pub(crate) fn all_gateways(node: &MemberContext) -> Vec<GatewayId> {
     node.gateways.parts.policy.load().gateway_ids()
+}
+
+/// The positions of the connections that a request's page can have, as far as the policy decides.
+pub(crate) fn candidates(
+    policy: &Policy,
+    request: &ListConnectionsRequest,
+) -> Result<Vec<usize>, AdminError> {
+    let names = Vec::from_iter(policy.connections.iter().map(|c| c.name.as_str()));
+    let search = Search::new(&request.search)?;
+    let mut positions = search.positions(&names, request.after.as_deref())?;
+    if let Some(name) = &request.name {
+        connection(policy, name)?;
+        positions.retain(|at| names[*at] == name.as_str());
+    }
+    if request.state() == TunnelState::Unspecified {
+        positions.truncate(walk::page(request.page_size));
+    }
+    Ok(positions)
 }

@@ -1,8 +1,9 @@
 //! What all members [observe](evergate_monitor), as one story for the doctor, alerts and lists. Any
 //! member can collect it, with or without a majority.
 
-use crate::{AdminError, forward};
-use evergate_member::running::RunningMember;
+use crate::forward;
+use evergate_api::AdminError;
+use evergate_member::cluster::MemberContext;
 use evergate_monitor::{AlertKind, Monitor, trace::packet_of};
 use evergate_proto::{
     admin::{Observation, TracePacketRequest, TracePacketResponse, TrafficState, TrafficSummary},
@@ -31,7 +32,7 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     /// Asks all members for their conditions and counts.
-    pub(crate) async fn gather(node: &RunningMember, monitor: &Monitor) -> Self {
+    pub(crate) async fn gather(node: &MemberContext, monitor: &Monitor) -> Self {
         let mut view = Self::details(
             node,
             monitor,
@@ -51,7 +52,7 @@ impl ClusterView {
     /// Asks about some SAs or connections. The `silent` members are not asked, and those that do
     /// not answer are added to them.
     pub(crate) async fn details(
-        node: &RunningMember,
+        node: &MemberContext,
         monitor: &Monitor,
         request: ObserveRequest,
         silent: &mut BTreeSet<String>,
@@ -82,7 +83,7 @@ impl ClusterView {
         }
     }
 
-    fn unserved(&self, node: &RunningMember) -> Vec<Condition> {
+    fn unserved(&self, node: &MemberContext) -> Vec<Condition> {
         let policy = node.gateways.parts.policy.load();
         let served = BTreeSet::from_iter(
             self.members
@@ -197,14 +198,14 @@ fn unobserved() -> Observation {
 
 /// Traces a packet at the member that serves its tunnel.
 pub(crate) async fn trace(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     monitor: &Arc<Monitor>,
     request: TracePacketRequest,
 ) -> Result<TracePacketResponse, AdminError> {
     let packet = packet_of(&request).map_err(|(field, why)| AdminError::field(field, why))?;
     let member = Arc::clone(node);
     let own = Arc::clone(monitor);
-    if let Some(gateway) = crate::blocking(move || own.gateway_for(&member, packet)).await?
+    if let Some(gateway) = evergate_api::blocking(move || own.gateway_for(&member, packet)).await?
         && let Some(traced) = forward::trace(node, gateway, &request).await?
     {
         return Ok(traced);
@@ -214,13 +215,13 @@ pub(crate) async fn trace(
 
 /// Traces a packet through this member.
 pub(crate) async fn trace_here(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     monitor: &Arc<Monitor>,
     request: &TracePacketRequest,
 ) -> Result<TracePacketResponse, AdminError> {
     let packet = packet_of(request).map_err(|(field, why)| AdminError::field(field, why))?;
     let node = Arc::clone(node);
     let monitor = Arc::clone(monitor);
-    let traced = crate::blocking(move || monitor.trace(&node, packet)).await?;
+    let traced = evergate_api::blocking(move || monitor.trace(&node, packet)).await?;
     traced.ok_or_else(|| AdminError::Unsupported("this member has no host to examine".into()))
 }

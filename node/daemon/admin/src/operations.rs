@@ -1,43 +1,22 @@
 //! API handlers for operations on locally served SAs.
 
-use crate::{
-    AdminError,
-    lookup::{self, connection, gateway_of_sa, not_served, owner},
-};
+use crate::lookup::{self, connection, gateway_of_sa, not_served, owner};
+use evergate_api::AdminError;
 use evergate_gateway::{
-    operations::{self, OperationError, RekeyKind, is_usable},
+    operations::{self, RekeyKind, is_usable},
     service::GatewayService,
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
-use evergate_proto::admin::{
-    InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, rekey_request,
+use evergate_proto::{
+    admin::{InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, rekey_request},
+    forward::RedirectPeer,
 };
-use evergate_proto::forward::RedirectPeer;
 use std::sync::Arc;
-
-impl From<OperationError> for AdminError {
-    fn from(error: OperationError) -> Self {
-        let said = error.to_string();
-        match error {
-            OperationError::NoConnection(_)
-            | OperationError::NoChild { .. }
-            | OperationError::NoSa(_) => Self::NotFound(said),
-            OperationError::Failed(_)
-            | OperationError::NoDestination
-            | OperationError::IkeClosed
-            | OperationError::Displaced
-            | OperationError::ChildClosed => Self::Refused(said),
-            OperationError::Lost => Self::Superseded(said),
-            OperationError::Stopping => Self::Unavailable(said),
-            OperationError::TimedOut => Self::TimedOut(said),
-        }
-    }
-}
 
 /// Sets up a Child SA, and an IKE SA if there is none.
 pub(super) async fn initiate(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: InitiateRequest,
 ) -> Result<InitiateResponse, AdminError> {
     let service = serving(node, gateway_of_initiation(node, &request)?)?;
@@ -51,7 +30,7 @@ pub(super) async fn initiate(
 /// Returns the gateway in which [`initiate`] creates the Child SA: that of the existing IKE SA, or
 /// else the one with an address of the connection.
 pub(super) fn gateway_of_initiation(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &InitiateRequest,
 ) -> Result<GatewayId, AdminError> {
     let policy = node.gateways.parts.policy.load();
@@ -63,7 +42,7 @@ pub(super) fn gateway_of_initiation(
 }
 
 /// An IKE SA of a connection in which a Child SA can be made.
-fn established(node: &RunningMember, connection: &str) -> Option<SaId> {
+fn established(node: &MemberContext, connection: &str) -> Option<SaId> {
     node.replica.read(|state| {
         let mut all = state.sas_for(connection);
         let served = state.policy().gateway_ids();
@@ -74,7 +53,7 @@ fn established(node: &RunningMember, connection: &str) -> Option<SaId> {
 
 /// Rekeys an SA, and waits for the new one.
 pub(super) async fn rekey(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: RekeyRequest,
 ) -> Result<RekeyResponse, AdminError> {
     let target = request
@@ -93,7 +72,7 @@ pub(super) async fn rekey(
 
 /// Asks a peer to go to another gateway, and waits until the request is committed.
 pub(super) async fn redirect(
-    node: &RunningMember,
+    node: &MemberContext,
     request: RedirectPeer,
 ) -> Result<(), AdminError> {
     let sa = SaId(request.ike);
@@ -103,7 +82,7 @@ pub(super) async fn redirect(
 }
 
 /// Returns the local service of a gateway.
-fn serving(node: &RunningMember, gateway: GatewayId) -> Result<Arc<GatewayService>, AdminError> {
+fn serving(node: &MemberContext, gateway: GatewayId) -> Result<Arc<GatewayService>, AdminError> {
     let service = node.gateways.get(gateway);
     service.ok_or_else(|| not_served(node, gateway))
 }

@@ -1,8 +1,9 @@
 //! Pools of virtual addresses, and their leases.
 
-use crate::{AdminError, sas::pattern, walk};
+use crate::sas::pattern;
+use evergate_api::{AdminError, walk};
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::Pool;
-use evergate_member::running::RunningMember;
 use evergate_proto::admin::{self, ListLeasesRequest};
 use futures::{
     StreamExt, future,
@@ -12,7 +13,7 @@ use std::{net::IpAddr, sync::Arc};
 
 /// The pools, with the number of their leases. An address that waits for its owner is of no use to
 /// others, so it does not count for the size.
-pub(crate) async fn list(node: &RunningMember) -> Vec<admin::Pool> {
+pub(crate) async fn list(node: &MemberHandle) -> Vec<admin::Pool> {
     let (policy, leased) = walk::piece(&node.replica, |state| {
         let pools = state.policy().pools.iter();
         let leased = pools.map(|pool| u64::from(state.leased_from(pool)));
@@ -42,7 +43,7 @@ pub(crate) async fn list(node: &RunningMember) -> Vec<admin::Pool> {
 
 /// The leases that a request asks for.
 pub(crate) fn leases(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: ListLeasesRequest,
 ) -> Result<BoxStream<'static, admin::Lease>, AdminError> {
     let policy = node.replica.read(|state| Arc::clone(state.policy()));

@@ -1,6 +1,7 @@
 //! `ctl reload` and SIGHUP: the member reads its files again.
 
-use crate::{AdminError, HostEnvironment, doctor::Doctor};
+use crate::{HostEnvironment, doctor::Doctor};
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_config::Config;
 use evergate_member::{policy_file, running::RunningMember};
@@ -81,7 +82,7 @@ impl Reloader {
 /// The member's configuration file as it is now, if it is valid.
 async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
     let path = here?.file.clone()?;
-    let loaded = crate::blocking(move || evergate_config::load(&path)).await;
+    let loaded = evergate_api::blocking(move || evergate_config::load(&path)).await;
     loaded.ok()?.ok()
 }
 

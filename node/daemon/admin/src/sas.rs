@@ -1,9 +1,9 @@
 //! Lists of IKE SAs: filters, pages and field masks. A list is made as fast as it is read, and
 //! holds one piece of the state at a time.
 
-use crate::observed::ClusterView;
-use crate::{
-    AdminError, forward, listing,
+use crate::{forward, listing, observed::ClusterView};
+use evergate_api::{
+    AdminError,
     search::{self, Search},
     walk,
 };
@@ -12,13 +12,13 @@ use evergate_ike::{
     policy::{barred_user, user_name},
     record::{Phase, Record},
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
 use evergate_monitor::Monitor;
-use evergate_proto::forward::ObserveRequest;
 use evergate_proto::{
     FieldMask,
     admin::{ChildSa, IkeSa, ListSasRequest},
+    forward::ObserveRequest,
 };
 use evergate_state::State;
 use futures::{
@@ -58,7 +58,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn new(node: &RunningMember, request: ListSasRequest) -> Result<Self, AdminError> {
+    fn new(node: &MemberContext, request: ListSasRequest) -> Result<Self, AdminError> {
         let address = request.address.as_deref();
         let user = request.user.as_deref();
         search::check_length("user", user.unwrap_or_default())?;
@@ -120,7 +120,7 @@ fn is_of_user(record: &Record, name: &str) -> bool {
 
 /// The gateways that a request is limited to, by their name and by their owner.
 fn gateways(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &ListSasRequest,
 ) -> Result<Option<BTreeSet<GatewayId>>, AdminError> {
     let name = request.gateway.as_ref();
@@ -245,7 +245,7 @@ impl Mask {
 
 /// A listing in progress.
 struct Listing {
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     monitor: Arc<Monitor>,
     pieces: BoxStream<'static, Vec<Arc<Record>>>,
     filter: Filter,
@@ -312,7 +312,7 @@ fn owners(state: &State) -> BTreeMap<GatewayId, String> {
 
 /// The IKE SAs that a request asks for.
 pub(crate) fn list(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     monitor: &Arc<Monitor>,
     request: ListSasRequest,
 ) -> Result<BoxStream<'static, IkeSa>, AdminError> {

@@ -1,12 +1,12 @@
 //! Requests about the gateways of the process that is called, for programs that steer traffic to
 //! that process.
 
-use evergate_member::{gateways, running::RunningMember};
+use evergate_member::{cluster::MemberContext, gateways};
 use evergate_proto::admin::{ServedGateway, WatchGatewaysResponse};
 use futures::{Stream, stream};
 
 /// Yields the served gateways now and after each change.
-pub(super) fn watch(node: &RunningMember) -> impl Stream<Item = WatchGatewaysResponse> + use<> {
+pub(super) fn watch(node: &MemberContext) -> impl Stream<Item = WatchGatewaysResponse> + use<> {
     let mut served = node.gateways.served();
     served.mark_changed();
     stream::unfold(served, |mut served| async move {

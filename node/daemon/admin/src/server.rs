@@ -3,18 +3,20 @@
 use crate::{
     HostEnvironment,
     access::{self, Access, ApiStream, ApiTls, Guarded, console},
-    background,
     doctor::{self, Doctor},
     events, forwarded,
     health::HealthChecks,
-    portal::{PortalSocket, marker},
+    portal_marker,
+    portal_socket::PortalSocket,
     reload::{ReloadSignals, Reloader},
     service::AdminService,
     socket::{listen, remove},
 };
 use anyhow::Context;
+use evergate_api::background;
 use evergate_catalog::log;
 use evergate_config::AdminConfig;
+use evergate_http::grpc::{self, Connection};
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::admin_server::AdminServer;
 use evergate_tasks::Task;
@@ -75,7 +77,7 @@ pub async fn serve(
         .map(Arc::new);
     let doctor = new_doctor(host_environment.into(), tls.clone());
     forwarded::answer_others(&node, &doctor);
-    let access = Access::new(Arc::clone(&node), tls.clone());
+    let access = Access::new(Arc::clone(&node.context), tls.clone());
     start_tasks(&node, &doctor, &access);
     let portal_slots = doctor.portal.clone();
     let reloader = Arc::new(Reloader::new(
@@ -100,11 +102,9 @@ pub async fn serve(
     let background = background::start().await;
     let background = background.context("cannot start the API's thread")?;
     let serve_on = |server: Server, incoming: stream::BoxStream<'static, io::Result<ApiStream>>| {
-        let served = server.serve_with_incoming_shutdown(
-            guarded.clone(),
-            incoming,
-            stop.clone().cancelled_owned(),
-        );
+        let service = grpc::Service::new(guarded.clone());
+        let incoming = incoming.map_ok(Connection::from).boxed();
+        let served = grpc::serve(server, service, incoming, Some(stop.clone()));
         // Calls in flight do not delay shutdown: a peer can stall them arbitrarily.
         let served = stop.clone().run_until_cancelled_owned(served);
         async move {
@@ -132,14 +132,9 @@ pub async fn serve(
         Task::essential("portal-marker").spawn_until(
             &tasks,
             &stop,
-            marker::keep(Arc::clone(&node), path.clone()),
+            portal_marker::keep(Arc::clone(&node.handle), path.clone()),
         );
-        let served = PortalSocket::serve(
-            Arc::clone(&node),
-            Arc::clone(&access),
-            listener,
-            portal_slots,
-        );
+        let served = PortalSocket::serve(Arc::clone(&access), listener, portal_slots);
         Task::essential("portal-socket")
             .on(&background)
             .spawn_tracked(&tasks, then_remove(served, path));
@@ -174,7 +169,7 @@ fn accept_over_tcp(
     let listener = access::listen(config.listen);
     let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
     let (accepted, incoming) = mpsc::channel(1);
-    let follow = Arc::clone(&tls).follow(Arc::clone(node));
+    let follow = Arc::clone(&tls).follow(Arc::clone(&node.context));
     Task::essential("api-tls-files").spawn_until(&node.tasks, &node.stopping, follow);
     let accept = access::accept(listener, tls, Arc::clone(access), accepted);
     Task::essential("api-listener").spawn_until(&node.tasks, &node.stopping, accept);
@@ -183,14 +178,14 @@ fn accept_over_tcp(
 
 /// Starts the tasks that work without a call.
 fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access) {
-    let member = || Arc::clone(node);
+    let member = || Arc::clone(&node.context);
     let providers = || Arc::clone(&access.providers);
     let monitor = || Arc::clone(&doctor.monitor);
     let (publisher, published) = watch::channel(None);
     for (task, work) in [
         (
             Task::essential("policy-trials"),
-            crate::config::trial::enforce_deadlines(member()).boxed(),
+            crate::config::trial::enforce_deadlines(Arc::clone(&node.handle)).boxed(),
         ),
         (
             Task::contained("history"),
@@ -202,7 +197,7 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
         ),
         (
             Task::essential("webhook"),
-            events::webhook::keep(member(), monitor(), published).boxed(),
+            events::webhook::keep(Arc::clone(&node.handle), monitor(), published).boxed(),
         ),
     ] {
         task.spawn_until(&node.tasks, &node.stopping, work);
@@ -218,11 +213,11 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
     // These tasks have work to do when the member stops.
     Task::essential("monitor")
         .until(&node.stopping)
-        .spawn_tracked(&node.tasks, monitor().run(member()));
+        .spawn_tracked(&node.tasks, monitor().run(Arc::clone(node)));
     Task::essential("event-reports").spawn_tracked(&node.tasks, events::report::start(member()));
     let own = member();
     let known = providers();
-    let follow = move || evergate_oidc::follow(own.handle(), Arc::clone(&known));
+    let follow = move || evergate_oidc::follow(Arc::clone(&own.handle), Arc::clone(&known));
     Task::essential("provider-checks").spawn_tracked(
         &node.tasks,
         evergate_tasks::restarting("provider-checks", follow),

@@ -1,17 +1,19 @@
 //! The calls of the API, each passed to the module of its subject. Roles were checked before.
 
 use crate::{
-    AdminError,
-    access::{self, Access, Call, tokens},
+    access::{
+        self, Access, Call,
+        audit::{self, Audited},
+        tokens,
+    },
     acme,
     arguments::Arguments,
-    audit::{self, Audited},
-    backup, blocked, blocking, certificates, cluster,
+    backup, blocked, certificates, cluster,
     config::{
         self, PolicyCall,
         resources::{self, ResourceChange},
     },
-    connections, console_certificate,
+    connections,
     doctor::{self, Doctor},
     events, forward, health, listing, log_filter, members,
     peer_settings::{self, VENDORS},
@@ -20,8 +22,11 @@ use crate::{
     sas, served, unheard,
     upgrade::{self, Upgrade},
 };
+use evergate_api::{AdminError, blocking, web_certificate};
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::CONSOLE_CERTIFICATE;
-use evergate_member::running::RunningMember;
+use evergate_member::{cluster::MemberContext, running::RunningMember};
+use evergate_people::{accounts, address_history, client_settings, explain, provider_test, users};
 use evergate_proto::admin::{admin_server::Admin, *};
 use futures::{
     Stream, StreamExt, TryStreamExt,
@@ -63,7 +68,7 @@ impl AdminService {
     async fn audited<'a, R: Arguments, T, F: Future<Output = Result<T, AdminError>>>(
         &'a self,
         request: Request<R>,
-        run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
+        run: impl FnOnce(&'a Arc<MemberContext>, R) -> F,
     ) -> Reply<T> {
         self.active()?;
         self.audited_even_if_failed(request, run).await
@@ -77,9 +82,9 @@ impl AdminService {
     >(
         &'a self,
         request: Request<R>,
-        run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
+        run: impl FnOnce(&'a Arc<MemberContext>, R) -> F,
     ) -> Reply<T> {
-        let node = &self.node;
+        let node = &self.node.context;
         let call = Call::of(&request)?;
         let request = request.into_inner();
         let audited = Audited::begin(node, &call, &request.arguments()).await?;
@@ -93,7 +98,7 @@ impl AdminService {
     async fn withdrawal<'a, R: Arguments, T, F: Future<Output = Result<T, AdminError>>>(
         &'a self,
         request: Request<R>,
-        run: impl FnOnce(&'a RunningMember, R) -> F,
+        run: impl FnOnce(&'a MemberHandle, R) -> F,
     ) -> Reply<T> {
         self.audited(request, |node, request| async move {
             let done = run(node, request).await?;
@@ -162,7 +167,7 @@ impl Admin for AdminService {
 
     async fn list_sas(&self, request: Request<ListSasRequest>) -> Reply<Self::ListSasStream> {
         Ok(items(sas::list(
-            &self.node,
+            &self.node.context,
             &self.doctor.monitor,
             request.into_inner(),
         )?))
@@ -197,7 +202,11 @@ impl Admin for AdminService {
         &self,
         request: Request<TracePacketRequest>,
     ) -> Reply<TracePacketResponse> {
-        let traced = crate::observed::trace(&self.node, &self.doctor.monitor, request.into_inner());
+        let traced = crate::observed::trace(
+            &self.node.context,
+            &self.doctor.monitor,
+            request.into_inner(),
+        );
         Ok(Response::new(traced.await?))
     }
 
@@ -562,7 +571,7 @@ impl Admin for AdminService {
         &self,
         request: Request<BeginProviderSignInRequest>,
     ) -> Reply<BeginProviderSignInResponse> {
-        let begun = self.access.begin_provider_test(request.into_inner());
+        let begun = provider_test::begin(&self.node, &self.access.providers, request.into_inner());
         Ok(Response::new(begun.await?))
     }
 
@@ -570,7 +579,8 @@ impl Admin for AdminService {
         &self,
         request: Request<FinishProviderSignInRequest>,
     ) -> Reply<ProviderTest> {
-        let tested = self.access.finish_provider_test(request.into_inner());
+        let tested =
+            provider_test::finish(&self.node, &self.access.providers, request.into_inner());
         Ok(Response::new(tested.await?))
     }
 
@@ -592,8 +602,7 @@ impl Admin for AdminService {
     }
 
     async fn add_user(&self, request: Request<AddUserRequest>) -> Reply<User> {
-        self.audited(request, |node, r| crate::users::add(node, r))
-            .await
+        self.audited(request, |node, r| users::add(node, r)).await
     }
 
     async fn update_user(&self, request: Request<UpdateUserRequest>) -> Reply<User> {
@@ -602,9 +611,9 @@ impl Admin for AdminService {
             || wanted.groups.is_some()
             || wanted.expires_at_ms.is_some();
         match withdraws {
-            true => self.withdrawal(request, crate::users::update).await,
+            true => self.withdrawal(request, users::update).await,
             false => {
-                self.audited(request, |node, r| crate::users::update(node, r))
+                self.audited(request, |node, r| users::update(node, r))
                     .await
             }
         }
@@ -613,21 +622,21 @@ impl Admin for AdminService {
     async fn remove_user(&self, request: Request<RemoveUserRequest>) -> Reply<RemoveUserResponse> {
         let withdraws = !request.get_ref().forget;
         match withdraws {
-            true => self.withdrawal(request, crate::users::remove).await,
+            true => self.withdrawal(request, users::remove).await,
             false => {
-                self.audited(request, |node, r| crate::users::remove(node, r))
+                self.audited(request, |node, r| users::remove(node, r))
                     .await
             }
         }
     }
 
     async fn invite_user(&self, request: Request<InviteUserRequest>) -> Reply<InviteUserResponse> {
-        self.audited(request, |node, r| crate::people::invite(node, r))
+        self.audited(request, |node, r| accounts::invite(node, r))
             .await
     }
 
     async fn get_person(&self, request: Request<GetPersonRequest>) -> Reply<Person> {
-        let person = crate::people::get(&self.node, &request.get_ref().name);
+        let person = accounts::get(&self.node, &request.get_ref().name);
         Ok(Response::new(person?))
     }
 
@@ -635,25 +644,25 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveDeviceRequest>,
     ) -> Reply<RemoveDeviceResponse> {
-        self.withdrawal(request, crate::people::remove_device).await
+        self.withdrawal(request, accounts::remove_device).await
     }
 
     async fn end_sign_in(&self, request: Request<EndSignInRequest>) -> Reply<EndSignInResponse> {
-        self.withdrawal(request, crate::people::end_sign_in).await
+        self.withdrawal(request, accounts::end_sign_in).await
     }
 
     async fn reset_accounts(
         &self,
         request: Request<ResetAccountsRequest>,
     ) -> Reply<ResetAccountsResponse> {
-        self.withdrawal(request, |node, _| crate::people::reset_accounts(node))
+        self.withdrawal(request, |node, _| accounts::reset_accounts(node))
             .await
     }
 
     type ListUsersStream = Items<User>;
 
     async fn list_users(&self, request: Request<ListUsersRequest>) -> Reply<Self::ListUsersStream> {
-        Ok(items(crate::users::list(&self.node, request.into_inner())?))
+        Ok(items(users::list(&self.node, request.into_inner())?))
     }
 
     type ListAddressHistoryStream = Items<AddressHolding>;
@@ -662,7 +671,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ListAddressHistoryRequest>,
     ) -> Reply<Self::ListAddressHistoryStream> {
-        let found = crate::address_history::list(&self.node, request.into_inner());
+        let found = address_history::list(&self.node, request.into_inner());
         Ok(items(found.await?))
     }
 
@@ -670,7 +679,7 @@ impl Admin for AdminService {
         &self,
         request: Request<GetClientSettingsRequest>,
     ) -> Reply<ClientSettings> {
-        let settings = crate::client_settings::get(&self.node, request.into_inner());
+        let settings = client_settings::get(&self.node, request.into_inner());
         Ok(Response::new(settings.await?))
     }
 
@@ -680,7 +689,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ListAuditEntriesRequest>,
     ) -> Reply<Self::ListAuditEntriesStream> {
-        Ok(items(audit::list(&self.node, request.get_ref())))
+        Ok(items(audit::list(&self.node.context, request.get_ref())))
     }
 
     type WatchEventsStream = Items<Event>;
@@ -689,7 +698,7 @@ impl Admin for AdminService {
         &self,
         request: Request<WatchEventsRequest>,
     ) -> Reply<Self::WatchEventsStream> {
-        let events = events::watch(&self.node, request.into_inner()).await?;
+        let events = events::watch(&self.node.context, request.into_inner()).await?;
         Ok(Response::new(events.err_into().boxed()))
     }
 
@@ -706,7 +715,12 @@ impl Admin for AdminService {
         request: Request<ListConnectionsRequest>,
     ) -> Reply<Self::ListConnectionsStream> {
         Ok(items(
-            connections::list(&self.node, &self.doctor.monitor, request.into_inner()).await?,
+            connections::list(
+                &self.node.context,
+                &self.doctor.monitor,
+                request.into_inner(),
+            )
+            .await?,
         ))
     }
 
@@ -714,7 +728,7 @@ impl Admin for AdminService {
         &self,
         request: Request<ExplainAccessRequest>,
     ) -> Reply<ExplainAccessResponse> {
-        let answer = crate::explain::access(&self.node, request.into_inner()).await?;
+        let answer = explain::access(&self.node, request.into_inner()).await?;
         Ok(Response::new(answer))
     }
 
@@ -758,7 +772,10 @@ impl Admin for AdminService {
     ) -> Reply<ChangeUsersCaResponse> {
         use change_users_ca_request::Change::{Retire, Revoke};
         match request.get_ref().change {
-            Some(Retire(_) | Revoke(_)) => self.withdrawal(request, pki::change).await,
+            Some(Retire(_) | Revoke(_)) => {
+                self.withdrawal(request, |_, r| pki::change(&self.node, r))
+                    .await
+            }
             _ => self.audited(request, |node, r| pki::change(node, r)).await,
         }
     }
@@ -776,7 +793,7 @@ impl Admin for AdminService {
         &self,
         _: Request<WatchConsoleCertificateRequest>,
     ) -> Reply<Self::WatchConsoleCertificateStream> {
-        let changes = console_certificate::watch(&self.node, CONSOLE_CERTIFICATE);
+        let changes = web_certificate::watch(&self.node.handle, CONSOLE_CERTIFICATE);
         Ok(items(changes))
     }
 

@@ -1,17 +1,18 @@
 //! Ends SAs at an operator's request. The decision is committed wherever the call arrives, so it
 //! holds even if the member that serves the SAs dies before it has acted.
 
-use crate::{AdminError, lookup, sas::pattern, unheard, walk};
+use crate::{lookup, sas::pattern, unheard};
+use evergate_api::{AdminError, walk};
 use evergate_gateway::lifetimes::terminations;
 use evergate_ike::{
     identity::IdPattern,
     policy::{barred_user, local_user},
     record::{AnyPhase, CloseReason, Deadline, Phase, Record},
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use evergate_proto::admin::{TerminateRequest, TerminateResponse, terminate_request::Target};
-use evergate_state::{Command, SaKey, State};
+use evergate_state::{Command, SaKey, State, Topic};
 use evergate_tasks::Task;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -68,7 +69,7 @@ impl Selector {
 
 /// Ends the selected SAs, and waits until they are closed.
 pub(super) async fn terminate(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     match end_target(node, request).await {
@@ -84,7 +85,7 @@ pub(super) async fn terminate(
 }
 
 async fn end_target(
-    node: &RunningMember,
+    node: &MemberContext,
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     let nothing = || AdminError::Invalid("specify what to terminate".into());
@@ -114,7 +115,7 @@ async fn end_target(
 }
 
 /// Says that the tunnel of a connection with `always_up` will come back.
-fn advice(node: &RunningMember, target: Option<&Target>) -> Option<String> {
+fn advice(node: &MemberContext, target: Option<&Target>) -> Option<String> {
     let policy = node.gateways.parts.policy.load();
     let of_sa = |sa| {
         node.replica
@@ -139,7 +140,7 @@ fn advice(node: &RunningMember, target: Option<&Target>) -> Option<String> {
 }
 
 /// Ends an IKE SA, or the one that has just taken its place.
-async fn end_session(node: &RunningMember, sa: SaId) -> Result<u32, AdminError> {
+async fn end_session(node: &MemberContext, sa: SaId) -> Result<u32, AdminError> {
     let (record, now) = node
         .replica
         .read(|state| (state.sa(sa).cloned(), state.clock()));
@@ -154,8 +155,8 @@ async fn end_session(node: &RunningMember, sa: SaId) -> Result<u32, AdminError> 
 }
 
 /// Ends the IKE SAs of a selector, which is described as `what`. Returns their number.
-async fn end_all(node: &RunningMember, selector: &Selector, what: &str) -> Result<u32, AdminError> {
-    let began = node.gateways.parts.local.clock.now();
+async fn end_all(node: &MemberContext, selector: &Selector, what: &str) -> Result<u32, AdminError> {
+    let began = node.clock.now();
     let began = began.max(node.replica.read(State::clock));
     let mut decided = BTreeSet::new();
     let mut gateways = BTreeSet::new();
@@ -184,7 +185,7 @@ async fn end_all(node: &RunningMember, selector: &Selector, what: &str) -> Resul
 }
 
 /// Commits that SAs end. Without a majority, those that this member serves end here all the same.
-async fn decide(node: &RunningMember, sas: &[SaKey]) -> Result<(), AdminError> {
+async fn decide(node: &MemberContext, sas: &[SaKey]) -> Result<(), AdminError> {
     let replica = node.replica.clone();
     let commands = Vec::from_iter(
         sas.chunks(AT_ONCE)
@@ -215,8 +216,8 @@ async fn decide(node: &RunningMember, sas: &[SaKey]) -> Result<(), AdminError> {
 }
 
 /// Stops the packets of those SAs that this member serves, and returns their number.
-async fn cut_off(node: &RunningMember, sas: &[SaKey]) -> usize {
-    let now = node.gateways.parts.local.clock.now();
+async fn cut_off(node: &MemberContext, sas: &[SaKey]) -> usize {
+    let now = node.clock.now();
     let deadline = Deadline::after_delete(now, CloseReason::DeletedByUs);
     let mut count = 0;
     for &key in sas {
@@ -235,10 +236,10 @@ async fn cut_off(node: &RunningMember, sas: &[SaKey]) -> usize {
 
 /// Waits until these gateways have closed the SAs that were terminated so far.
 async fn until_closed(
-    node: &RunningMember,
+    node: &MemberContext,
     gateways: &BTreeSet<GatewayId>,
 ) -> Result<(), AdminError> {
-    let mut applied = node.replica.applied();
+    let mut applied = node.replica.follow(Topic::Sas);
     let latest = node.replica.read(State::clock) + evergate_ike::record::DELETE_TIMEOUT;
     let late = || {
         node.replica.read(|state| {

@@ -1,7 +1,8 @@
 //! The members that may be forwarding, and have not learnt of a withdrawal (invariant 11).
 
-use crate::{AdminError, forward::probe};
-use evergate_member::running::RunningMember;
+use crate::forward::probe;
+use evergate_api::AdminError;
+use evergate_member::cluster::MemberContext;
 use evergate_model::GatewayId;
 use evergate_proto::forward::{ReadinessRequest, call_reply::Result as Answer, call_request::Call};
 use futures::future::join_all;
@@ -22,10 +23,10 @@ pub(crate) const ADVICE: &str = "if that member runs, `evergate ctl terminate` o
 
 /// Describes each former owner of the `concerned` gateways that has not said that it has stopped.
 pub(crate) fn former_owners(
-    node: &RunningMember,
+    node: &MemberContext,
     concerned: impl Fn(GatewayId) -> bool,
 ) -> Vec<String> {
-    let now = node.gateways.parts.local.clock.now();
+    let now = node.clock.now();
     node.replica.read(|state| {
         let all = state.former_owners(now).filter(|(tenure, _)| concerned(tenure.gateway));
         let described = all.map(|(tenure, until)| {
@@ -41,8 +42,8 @@ pub(crate) fn former_owners(
 }
 
 /// Warns if a member that is about to be removed is a former owner, which the removal forgets.
-pub(crate) fn removal_warning(node: &RunningMember, member: &str) -> Option<String> {
-    let now = node.gateways.parts.local.clock.now();
+pub(crate) fn removal_warning(node: &MemberContext, member: &str) -> Option<String> {
+    let now = node.clock.now();
     let may_forward = node.replica.read(|state| {
         let mut all = state.former_owners(now);
         all.any(|(tenure, _)| tenure.owner.member == member)
@@ -55,7 +56,7 @@ pub(crate) fn removal_warning(node: &RunningMember, member: &str) -> Option<Stri
 /// Describes each owner of the `concerned` gateways that does not confirm that it has applied the
 /// log up to `index`.
 async fn unconfirmed_owners(
-    node: &RunningMember,
+    node: &MemberContext,
     concerned: impl Fn(GatewayId) -> bool,
     index: u64,
 ) -> Vec<String> {
@@ -85,10 +86,10 @@ async fn unconfirmed_owners(
 /// Waits until what this member has applied is in force wherever the `concerned` gateways may be
 /// served. Describes each member that may go on forwarding as before.
 pub(crate) async fn unconfirmed(
-    node: &RunningMember,
+    node: &MemberContext,
     concerned: impl Fn(GatewayId) -> bool,
 ) -> Vec<String> {
-    let index = *node.replica.applied().borrow();
+    let index = node.replica.applied();
     let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
     loop {
         let present = unconfirmed_owners(node, &concerned, index).await;
@@ -105,7 +106,7 @@ pub(crate) async fn unconfirmed(
 /// # Errors
 /// If a member is [`unconfirmed`]. The error names the member.
 pub(crate) async fn ensure_none(
-    node: &RunningMember,
+    node: &MemberContext,
     concerned: impl Fn(GatewayId) -> bool,
 ) -> Result<(), AdminError> {
     let all = unconfirmed(node, concerned).await;

@@ -1,8 +1,9 @@
 //! The progress of an upgrade, and its last step: raising the replicated format.
 
-use crate::{AdminError, access::tokens::commit, subject::Subject};
+use crate::subject::Subject;
+use evergate_api::{AdminError, commit};
 use evergate_cluster::raft::Release;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::{MemberRelease, Severity, UpgradeStatus};
 use evergate_state::{Command, FormatVersion, State};
 use std::collections::BTreeMap;
@@ -59,7 +60,7 @@ fn rank(release: &Release) -> (FormatVersion, Vec<u64>, bool) {
 
 impl Upgrade {
     /// Asks all members.
-    pub(crate) async fn survey(node: &RunningMember) -> Self {
+    pub(crate) async fn survey(node: &MemberContext) -> Self {
         let releases = node.replica.releases().await;
         Self {
             format_version: node.replica.read(State::format_version),
@@ -127,7 +128,7 @@ impl Upgrade {
 }
 
 /// Raises the format, if all members run the same release and that supports a later one.
-pub(crate) async fn finalize(node: &RunningMember) -> Result<UpgradeStatus, AdminError> {
+pub(crate) async fn finalize(node: &MemberContext) -> Result<UpgradeStatus, AdminError> {
     let mut upgrade = Upgrade::survey(node).await;
     let version = match upgrade.step() {
         Step::Finalize(version) => version,
@@ -138,7 +139,7 @@ pub(crate) async fn finalize(node: &RunningMember) -> Result<UpgradeStatus, Admi
     commit(node, Command::RaiseFormatVersion(version)).await?;
     upgrade.format_version = version;
     // Each member has named its key to the leader in its greetings, and all can read keys now.
-    let cluster = &node.coordinator.cluster;
+    let cluster = node.replica.cluster();
     let is_listed = || cluster.members().iter().all(|m| !m.keys.is_empty());
     let listed = async {
         while cluster.has_interconnect() && !is_listed() {

@@ -88,11 +88,11 @@ impl Facts {
             None if is_orphaned() => Ruling::Orphaned,
             None => Ruling::Unruled,
             Some(access) => {
-                let principal = &access.applicant.principal;
+                let principal = &access.attributes.principal;
                 let party = access
                     .quota
                     .and_then(|q| Some((q.bucket(principal), q.rate? / 8)));
-                Ruling::Ruled(access.applicant, access.until, party)
+                Ruling::Ruled(access.attributes, access.until, party)
             }
         };
         Self {
@@ -257,8 +257,8 @@ impl Tracker {
         before: Option<&Peer>,
         is_installed: impl Fn() -> bool,
     ) -> Option<Peer> {
-        let (applicant, until, party) = match facts.ruling {
-            Ruling::Ruled(applicant, until, party) => (applicant, until, party),
+        let (attributes, until, party) = match facts.ruling {
+            Ruling::Ruled(attributes, until, party) => (attributes, until, party),
             Ruling::Orphaned if before.is_some() || !is_installed() => {
                 return Some(Peer {
                     gateway: facts.gateway,
@@ -271,12 +271,12 @@ impl Tracker {
             }
             Ruling::Orphaned | Ruling::Unruled => return None,
         };
-        let user = applicant.principal.namesake();
+        let user = attributes.principal.namesake();
         self.by_user.insert((user.clone(), id));
         self.by_time.extend(until.map(|at| (at, id)));
         let rights = Rights {
             policer: party.as_ref().map(|key| self.join(key, facts.gateway, id)),
-            ..self.compiler.rights(&applicant)
+            ..self.compiler.rights(&attributes)
         };
         let same = before
             .map(|peer| &peer.rights)

@@ -5,9 +5,10 @@ pub mod https;
 
 use evergate_cluster::Replica;
 use evergate_gateway::{clock::ClusterClock, log::ReplicatedLog};
-use evergate_ike::policy::GatewayConfig;
-use evergate_model::GatewayId;
-use evergate_state::Owner;
+use evergate_ike::policy::{GatewayConfig, Policy};
+use evergate_model::{GatewayId, UnixMillis};
+use evergate_state::{Acme, Owner};
+use ipnet::IpNet;
 use std::{io, sync::Arc};
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -17,6 +18,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// A service's view of the member that runs it.
 pub struct MemberHandle {
+    /// The member's name.
+    pub name: String,
     /// The member's name, and the incarnation of its process.
     pub me: Owner,
     /// The replicated state.
@@ -29,10 +32,53 @@ pub struct MemberHandle {
     pub served: watch::Receiver<Vec<ServedGateway>>,
     /// Whether the member is in touch with a majority, and has not failed.
     pub is_healthy: Box<dyn Fn() -> bool + Send + Sync>,
+    /// The networks whose addresses many people share, so that no limit for one source applies.
+    pub shared_addresses: Vec<IpNet>,
     /// Cancelled when the member stops.
     pub stopping: CancellationToken,
     /// Tasks that the stop waits for.
     pub tasks: TaskTracker,
+}
+
+evergate_sync::send_and_sync!(MemberHandle {
+    name,
+    me,
+    replica,
+    log,
+    clock,
+    served,
+    is_healthy,
+    shared_addresses,
+    stopping,
+    tasks
+});
+
+impl MemberHandle {
+    /// The policy in the replicated state. The gateways may not have it yet.
+    pub fn policy(&self) -> Arc<Policy> {
+        self.replica.read(|state| Arc::clone(state.policy()))
+    }
+
+    /// The same with its version.
+    pub fn versioned_policy(&self) -> (u64, Arc<Policy>) {
+        self.replica
+            .read(|state| (state.policy_version(), Arc::clone(state.policy())))
+    }
+
+    /// The same with the state of its ACME certificates.
+    pub fn policy_and_orders(&self) -> (Arc<Policy>, Arc<Acme>) {
+        self.replica
+            .read(|state| (Arc::clone(state.policy()), Arc::clone(state.acme())))
+    }
+
+    /// The date of a past time of the cluster's clock, in Unix milliseconds. Later outages do not
+    /// shift it. This reads the state.
+    pub fn date_of(&self, at: UnixMillis) -> u64 {
+        match self.replica.read(|state| state.former_calendar_time(at)) {
+            Some(date) => date.0,
+            None => self.clock.shown(at),
+        }
+    }
 }
 
 /// A virtual gateway that this process serves with a valid lease.

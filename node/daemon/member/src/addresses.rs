@@ -226,8 +226,8 @@ impl AddressManager for KernelAddressManager {
         })
     }
 
-    fn next_check(&self) -> Option<Instant> {
-        self.translation.next_check()
+    fn check_tables(&mut self) {
+        self.translation.check_tables();
     }
 
     fn leave(&mut self, policy: &Policy, gateway: GatewayId) {

@@ -1,25 +1,21 @@
 //! Derives the destinations that packets out of tunnels must not reach ([`evergate_host::guard`])
 //! from this member's settings and from what the other members have reported.
 
-use evergate_cluster::Replica;
+use crate::gateways::Gateways;
 use evergate_config::{Config, fast_path};
 use evergate_dataplane::FastPathObstacles;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::guard::{GuardRules, GuardedPort};
 use evergate_ike::policy::Policy;
-use evergate_state::MemberPorts;
+use evergate_state::{MemberPorts, Topic};
 use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::Duration,
 };
-use tokio::{sync::watch, time::sleep};
-
-/// The minimum interval between two updates, since the state changes with every commit.
-const PAUSE: Duration = Duration::from_millis(200);
+use tokio::sync::watch;
 
 /// This member's own settings for the rules.
 pub(crate) struct GuardSettings {
@@ -67,35 +63,35 @@ impl GuardSettings {
         }
     }
 
-    /// Updates the rules whenever the state or the membership's `endpoints` may have changed.
+    /// Updates the rules whenever the members, the policy in force, this host's addresses or the
+    /// membership's `endpoints` may have changed.
     pub(crate) async fn keep(
         self,
-        parts: Arc<ServiceParts>,
-        replica: Replica,
+        gateways: Arc<Gateways>,
         mut endpoints: watch::Receiver<Vec<SocketAddr>>,
     ) {
-        let mut applied = replica.applied();
+        let parts = &gateways.parts;
+        let mut members = parts.process.follow(Topic::Cluster);
+        let mut own = gateways.changes();
         let mut last = None;
         loop {
-            let changed = tokio::select! {
-                changed = applied.changed() => changed.map(|()| true),
-                changed = endpoints.changed() => changed.map(|()| false),
-            };
-            let Ok(is_commit) = changed else {
-                return;
-            };
-            let rules = self.rules(&parts, &endpoints.borrow_and_update());
-            if !is_commit && last.as_ref() == Some(&rules) {
-                continue;
-            }
-            last = Some(rules.clone());
+            let rules = self.rules(parts, &endpoints.borrow_and_update());
             let plane = parts.plane.clone();
             plane.restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
-            // This fails only while the runtime shuts down.
-            let _ = Task::essential("guard")
-                .spawn_blocking(move || plane.guard(&rules))
-                .await;
-            sleep(PAUSE).await;
+            if last.replace(rules.clone()).as_ref() != Some(&rules) {
+                // This fails only while the runtime shuts down.
+                let _ = Task::essential("guard")
+                    .spawn_blocking(move || plane.guard(&rules))
+                    .await;
+            }
+            let changed = tokio::select! {
+                changed = members.changed() => changed,
+                changed = own.changed() => changed,
+                changed = endpoints.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
         }
     }
 

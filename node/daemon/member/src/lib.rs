@@ -6,7 +6,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-mod access;
 mod addresses;
 pub mod arbiter;
 mod balance;
@@ -18,9 +17,9 @@ mod conflicts;
 pub mod credentials;
 pub mod decorator;
 mod dispatch;
+pub mod error;
 pub mod failure;
 pub mod fencer;
-mod flow_log;
 mod founding;
 pub mod gateways;
 mod guard;

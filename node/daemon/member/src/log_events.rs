@@ -11,10 +11,6 @@ evergate_catalog::events! {
     /// The [flow log](../how-to/telemetry.md#flow-logs) cannot be started. Tunnels are served.
     /// Remedy: Correct the cause that the line names, and restart the member.
     ERROR FlowLogUnavailable = "flow-log-unavailable",
-    /// The flow log lacks lines of the last ten seconds: `dropped` lines, and any number whose
-    /// notifications the kernel has dropped.
-    /// Remedy: Free space on the disk, or put the file on a faster one.
-    WARN FlowLogIncomplete = "flow-log-incomplete",
     /// The arbiter is running.
     INFO ArbiterStarted = "arbiter-started",
     /// A clean shutdown has finished.
@@ -22,11 +18,6 @@ evergate_catalog::events! {
     /// At shutdown, some tasks did not end in time. No state that a peer relies on is lost.
     /// Remedy: If this happens at every shutdown, report a bug.
     WARN StopIncomplete = "stop-incomplete",
-    /// The kernel's data plane cannot have its firewall for access rules. The member has removed
-    /// the Child SAs of connections with `access_rules` from the kernel, and installs no others.
-    /// Remedy: Use a kernel with nf_tables and its `limit` module. Once the kernel takes the
-    /// firewall, the member ends those SAs, so that their clients connect again.
-    ERROR AccessUnenforced = "access-unenforced",
     /// At shutdown, the routes and rules of protected prefixes could not be removed.
     /// Remedy: Start the member again, or remove its rules (`ip rule`) and flush table 220.
     ERROR RoutesKept = "routes-kept",

@@ -21,7 +21,6 @@ use std::{
     io,
     net::IpAddr,
     sync::Arc,
-    time::Instant,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -165,11 +164,8 @@ pub trait AddressManager: Send {
         Ok(false)
     }
 
-    /// The time at which [`Self::translate`] must be called to notice removed rules. `None` if
-    /// there are no rules.
-    fn next_check(&self) -> Option<Instant> {
-        None
-    }
+    /// Asks the kernel which tables the next [`Self::translate`] must put back.
+    fn check_tables(&mut self) {}
 
     /// Removes a gateway's addresses.
     fn leave(&mut self, policy: &Policy, gateway: GatewayId);

@@ -1,10 +1,11 @@
-//! Watches this host's addresses and routes, so that IKE SAs can change paths and settings removed
-//! by other programs are restored.
+//! Watches this host's addresses, routes and nftables tables, so that IKE SAs can change paths and
+//! settings removed by other programs are restored.
 
 use crate::{cluster::MemberContext, marked};
 use evergate_catalog::log;
 use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, loosen_filters};
 use evergate_ike::protected_prefixes::covered_peers;
+use evergate_state::Topic;
 use evergate_tasks::Task;
 use std::{
     io,
@@ -21,10 +22,8 @@ evergate_catalog::limits! {
     const SETTLE: Duration = Duration::from_millis(100);
 }
 
-/// Interval at which the watcher thread checks for removed nftables tables, and for shutdown. A
-/// subscriber to the notifications of nf_tables would be woken by every refresh of the dead-man
-/// switch.
-const LOOK_UP: Duration = Duration::from_millis(500);
+/// Interval at which the watcher thread repeats a change that has failed, and checks for shutdown.
+const RETRY: Duration = Duration::from_millis(500);
 
 /// Watches addresses and routes until cancelled.
 pub(crate) async fn watch(context: MemberContext, tun: String, stop: CancellationToken) {
@@ -36,7 +35,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
         );
         return;
     }
-    let mut applied = context.replica.applied();
+    let mut applied = context.replica.follow(Topic::Cluster);
     let mut policy = Weak::new();
     let mut peers = Vec::new();
     loop {
@@ -81,13 +80,18 @@ fn spawn(
     tell: mpsc::Sender<()>,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let watch = NetworkWatch::open(tun, context.gateways.parts.plane.port())?;
+    let watch = NetworkWatch::open(tun, context.gateways.parts.plane.port())?.with_tables()?;
     let context = context.clone();
     let wait = move || {
+        // The tables are older than the watch.
+        keep_tables(&context);
         while !stop.is_cancelled() && !tell.is_closed() {
-            match watch.wait(LOOK_UP) {
+            match watch.wait(RETRY) {
                 Ok(heard) => {
                     // Restore immediately: until then, protected packets may leak.
+                    if heard.tables && !stop.is_cancelled() {
+                        keep_tables(&context);
+                    }
                     let is_lacking = || {
                         context.drift.is_broken(DriftPart::Protection)
                             || context.gateways.parts.plane.needs_restore()
@@ -120,6 +124,14 @@ fn spawn(
         }
     };
     Task::essential("evergate-net").spawn_thread(wait).map(drop)
+}
+
+/// Has each owner of nftables tables put back those that another program has removed.
+fn keep_tables(context: &MemberContext) {
+    context.coordinator.look_at_tables();
+    if context.gateways.parts.plane.check_tables() {
+        restore(context);
+    }
 }
 
 /// Restores leak protection that other programs removed. If the tunnel device is gone, the data

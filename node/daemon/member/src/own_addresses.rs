@@ -3,7 +3,7 @@
 
 use crate::gateways::Gateways;
 use evergate_ike::policy::Policy;
-use evergate_state::{Command, MAX_MEMBER_ADDRESSES, MemberPorts, Owner};
+use evergate_state::{Command, MAX_MEMBER_ADDRESSES, MemberPorts, Owner, Topic};
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Reports the addresses whenever they differ from those in the replicated state.
 pub(crate) async fn report(gateways: Arc<Gateways>, me: Owner, ports: MemberPorts) {
     let parts = &gateways.parts;
-    let mut applied = parts.process.applied();
+    let mut applied = parts.process.follow(Topic::Cluster);
     let mut changes = gateways.changes();
     loop {
         let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());

@@ -2,6 +2,7 @@
 //! contains. Virtual gateways and connections with IKE SAs are removed only if that is confirmed.
 
 use crate::gateways::Gateways;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_config::{
     PresentTables,
@@ -184,6 +185,20 @@ pub async fn apply(
         changes::describe(&changes)
     );
     Ok(Applied { version, changes })
+}
+
+impl From<ApplyError> for AdminError {
+    fn from(error: ApplyError) -> Self {
+        match error {
+            ApplyError::Refused(Refusal::StalePolicy { .. }) => Self::Superseded(error.to_string()),
+            ApplyError::Refused(_)
+            | ApplyError::InUse(_)
+            | ApplyError::NoInterface { .. }
+            | ApplyError::NoRelay { .. }
+            | ApplyError::NotYet { .. } => Self::Refused(error.to_string()),
+            ApplyError::Log(failed) => Self::Unavailable(failed),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
 //! The privileges that a member keeps, chosen by its configuration.
 
-use crate::resolver;
 use evergate_catalog::log;
-use evergate_config::RealtimeSetting;
-use evergate_config::{Config, HookMode, MemberTable};
+use evergate_config::{Config, HookMode, MemberTable, RealtimeSetting, ResolverKind};
 use evergate_confinement::{
     HookLauncher, HookRules, Launcher,
     calls::{self, XdpUse},
@@ -18,6 +16,7 @@ use evergate_host::ports;
 use evergate_ike::policy::Policy;
 use nix::unistd::geteuid;
 use std::{
+    env,
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
@@ -70,7 +69,7 @@ impl Privileges {
     /// If capabilities cannot be dropped. A kernel without Landlock or seccomp is not an error.
     pub fn reduce(config: &Config, member: &MemberTable, needs: &Needs) -> io::Result<Self> {
         let port_holders = ports::taken(&[member.ike_port, member.nat_port]);
-        let has_tools = resolver::has_programs(member.resolver);
+        let has_tools = has_resolver_programs(member.resolver);
         let socket = path::absolute(&member.admin_socket)?;
         let mut sockets = vec![socket];
         sockets.extend(needs.sockets.iter().flat_map(path::absolute));
@@ -348,6 +347,29 @@ fn hooks(
             "programs cannot be kept from the member's keys ({lack}); hooks = \"trusted\" in [member] runs them all the same"
         )),
     }
+}
+
+/// Whether a resolver of this kind has programs that serve this network namespace. A confined
+/// process cannot find that out.
+pub(crate) fn has_resolver_programs(kind: ResolverKind) -> bool {
+    match kind {
+        ResolverKind::Auto => {
+            !is_in_other_namespace() && (is_installed("resolvectl") || is_installed("resolvconf"))
+        }
+        ResolverKind::SystemdResolved | ResolverKind::Resolvconf => true,
+        ResolverKind::None => false,
+    }
+}
+
+/// Whether the host's resolver serves another network namespace, which cannot reach our tunnels.
+fn is_in_other_namespace() -> bool {
+    let [own, first] = ["self", "1"].map(|pid| fs::read_link(format!("/proc/{pid}/ns/net")));
+    matches!((own, first), (Ok(own), Ok(first)) if own != first)
+}
+
+pub(crate) fn is_installed(program: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
 #[cfg(test)]

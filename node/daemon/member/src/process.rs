@@ -9,7 +9,7 @@ use evergate_gateway::{
     takeover::RecentEdge,
 };
 use evergate_model::{Endpoints, GatewayId};
-use evergate_state::{Command, Outcome, State};
+use evergate_state::{Command, Outcome, State, Topic};
 use futures::{FutureExt, future::BoxFuture};
 use std::{io, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
@@ -54,8 +54,8 @@ pub(crate) struct MemberProcess {
     pub(crate) relays: Arc<Relays>,
     /// The number of IKE SA changes that the firewall rules for pools reflect.
     pub(crate) ruled: watch::Receiver<u64>,
-    /// The index of the last applied entry.
-    pub(crate) applied: watch::Receiver<u64>,
+    /// The changes of each topic of the state.
+    pub(crate) topics: [watch::Receiver<u64>; Topic::ALL.len()],
     /// False while nothing can be committed.
     pub(crate) can_commit: watch::Receiver<bool>,
     /// The replay edges outside the log. Without them, all edges are committed.
@@ -74,8 +74,8 @@ impl Process for MemberProcess {
         async move { drop(ruled.wait_for(|ruled| *ruled >= changes).await) }.boxed()
     }
 
-    fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.clone()
+    fn follow(&self, topic: Topic) -> watch::Receiver<u64> {
+        self.topics[topic as usize].clone()
     }
 
     fn can_commit(&self) -> watch::Receiver<bool> {

@@ -4,7 +4,7 @@
 //! shortage of CPU. Stalls are counted in checks rather than seconds: a stopped process or an
 //! overloaded host delays the checks as well.
 
-use crate::{gateways::Gateways, running::RunningMember};
+use crate::gateways::Gateways;
 use evergate_catalog::log;
 use evergate_tasks::Task;
 use std::{collections::VecDeque, time::Duration};
@@ -13,7 +13,7 @@ use tokio::{runtime::Handle, task::JoinHandle};
 evergate_catalog::limits! {
     /// Checks without progress after which the workers count as stalled. These checks take ten
     /// seconds; peers retransmit for much longer.
-    const STALLED_CHECKS: u32 = 40;
+    pub(crate) const STALLED_CHECKS: u32 = 40;
 }
 
 /// Checks between two empty tasks for the runtime. Each task wakes one of the runtime's threads.
@@ -29,23 +29,6 @@ pub struct Progress {
     pub is_stalled: bool,
     /// The upper quartile of an ordinary thread's recent waits for a CPU.
     pub cpu_wait: Duration,
-}
-
-impl RunningMember {
-    /// Whether the workers are stalled, and a restart would help. Without a majority or a working
-    /// disk, a restart would only end the forwarding (invariant 12). For a member that is alone,
-    /// each call counts as a check.
-    pub fn is_hung(&self) -> bool {
-        let coordinator = &self.coordinator;
-        let is_stalled = match coordinator.is_alone() {
-            true => {
-                let checks = self.gateways.all().into_iter().map(|s| s.check_progress());
-                checks.fold(0, u32::max) >= STALLED_CHECKS
-            }
-            false => coordinator.uplinks.progress().is_stalled,
-        };
-        is_stalled && coordinator.quorum.lost_for().is_none() && !self.health.has_failed()
-    }
 }
 
 /// Checks the progress from an ordinary thread outside the runtime.

@@ -2,7 +2,10 @@
 //! the last one is ready, so ready means that this member could take its place in the majority, and
 //! take its gateways.
 
-use crate::{gateways::ServedGateway, running::RunningMember};
+use crate::{
+    cluster::MemberContext, gateways::ServedGateway, progress::STALLED_CHECKS,
+    running::RunningMember,
+};
 use evergate_host::drift::DriftPart;
 use evergate_state::Enrolment;
 
@@ -40,6 +43,36 @@ impl RunningMember {
         }
     }
 
+    /// Whether this member has its final role. A member that joins, or returns without its state,
+    /// is a learner at first and does not count for the majority.
+    fn has_joined(&self) -> bool {
+        let cluster = &self.coordinator.cluster;
+        let members = cluster.members();
+        let same_name = members.iter().filter(|member| member.name == self.name);
+        let joins = |e: &Enrolment| e.is_pending_for(cluster.id());
+        let is_joining = self
+            .replica
+            .read(|s| s.enrolment(&self.name).is_some_and(joins));
+        same_name.map(|member| member.id).eq([cluster.id()]) && !is_joining
+    }
+}
+
+impl MemberContext {
+    /// Whether the workers are stalled, and a restart would help. Without a majority or a working
+    /// disk, a restart would only end the forwarding (invariant 12). For a member that is alone,
+    /// each call counts as a check.
+    pub fn is_hung(&self) -> bool {
+        let coordinator = &self.coordinator;
+        let is_stalled = match coordinator.is_alone() {
+            true => {
+                let checks = self.gateways.all().into_iter().map(|s| s.check_progress());
+                checks.fold(0, u32::max) >= STALLED_CHECKS
+            }
+            false => coordinator.uplinks.progress().is_stalled,
+        };
+        is_stalled && coordinator.quorum.lost_for().is_none() && !self.health.has_failed()
+    }
+
     /// Whether a load balancer should deliver the packets for a gateway here: this member serves
     /// the gateway with a valid lease or in holdover, or the gateway is shared and this member
     /// attracts its address.
@@ -56,18 +89,5 @@ impl RunningMember {
         let may_relay =
             gateway.shared && !self.health.has_failed() && !self.stopping.is_cancelled();
         is_owner || (may_relay && self.coordinator.volunteers(&self.replica, gateway))
-    }
-
-    /// Whether this member has its final role. A member that joins, or returns without its state,
-    /// is a learner at first and does not count for the majority.
-    fn has_joined(&self) -> bool {
-        let cluster = &self.coordinator.cluster;
-        let members = cluster.members();
-        let same_name = members.iter().filter(|member| member.name == self.name);
-        let joins = |e: &Enrolment| e.is_pending_for(cluster.id());
-        let is_joining = self
-            .replica
-            .read(|s| s.enrolment(&self.name).is_some_and(joins));
-        same_name.map(|member| member.id).eq([cluster.id()]) && !is_joining
     }
 }

@@ -6,7 +6,10 @@
 //! happens even if the member is killed. If that child was killed as well, a file tells the next
 //! process to withdraw them.
 
-use crate::gateways::Gateways;
+use crate::{
+    gateways::Gateways,
+    privileges::{has_resolver_programs, is_installed},
+};
 use anyhow::{Context, ensure};
 use evergate_catalog::log;
 use evergate_config::{MemberTable, ResolverKind};
@@ -16,10 +19,10 @@ use evergate_ike::{
     wire::EncryptedResolver,
 };
 use evergate_model::selector::TrafficSelector;
-use evergate_state::State;
+use evergate_state::{State, Topic};
 use evergate_sync::Mutex;
 use std::{
-    env, fs,
+    fs,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::Stdio,
@@ -113,7 +116,7 @@ impl ResolverStatus {
 
 /// The reason why a member that is not root could not configure this host's resolver, if any.
 pub fn needs_root(kind: ResolverKind) -> Option<&'static str> {
-    match Tool::choose(kind).filter(|_| has_programs(kind))? {
+    match Tool::choose(kind).filter(|_| has_resolver_programs(kind))? {
         Tool::Resolvconf => Some("resolvconf needs root"),
         Tool::Resolvectl if is_installed("pkcheck") => None,
         Tool::Resolvectl => Some("systemd-resolved needs root or polkit"),
@@ -159,7 +162,7 @@ impl Resolver {
     /// Keeps the resolver in line with the tunnels until cancelled.
     pub(crate) async fn keep(mut self, gateways: Arc<Gateways>, stop: CancellationToken) {
         let mut given = (!self.has_settings).then(Wanted::default);
-        let mut applied = gateways.parts.process.applied();
+        let mut applied = gateways.parts.process.follow(Topic::Sas);
         let mut changes = gateways.changes();
         while !stop.is_cancelled() {
             let wanted = wanted(&gateways);
@@ -329,29 +332,6 @@ fn record_name(tun: &str) -> String {
 
 fn words(all: &[&str]) -> Vec<String> {
     all.iter().map(|word| (*word).to_owned()).collect()
-}
-
-fn is_installed(program: &str) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path).any(|directory| directory.join(program).is_file())
-}
-
-/// Whether a resolver of this kind has programs that serve this network namespace. A confined
-/// process cannot find that out.
-pub(crate) fn has_programs(kind: ResolverKind) -> bool {
-    match kind {
-        ResolverKind::Auto => {
-            !is_in_other_namespace() && (is_installed("resolvectl") || is_installed("resolvconf"))
-        }
-        ResolverKind::SystemdResolved | ResolverKind::Resolvconf => true,
-        ResolverKind::None => false,
-    }
-}
-
-/// Whether the host's resolver serves another network namespace, which cannot reach our tunnels.
-fn is_in_other_namespace() -> bool {
-    let [own, first] = ["self", "1"].map(|pid| fs::read_link(format!("/proc/{pid}/ns/net")));
-    matches!((own, first), (Ok(own), Ok(first)) if own != first)
 }
 
 /// Starts a process that runs a command once its input closes.

@@ -4,7 +4,6 @@
 //! nothing is received before the SAs that peers may address are installed.
 
 use crate::{
-    access::Enforcement,
     balance::{self, ClusterDestinations},
     capabilities,
     cluster::{self, Coordinator, Realtime},
@@ -13,7 +12,6 @@ use crate::{
     dispatch::{Dispatcher, ForeignMessages},
     failure,
     fencer::{FencerKeeper, FencerSource},
-    flow_log,
     gateways::Gateways,
     guard::{GuardSettings, fast_path_obstacles},
     health::Health,
@@ -38,8 +36,7 @@ use arc_swap::ArcSwap;
 use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::JoinError};
 use evergate_config::{Config, MemberTable};
-use evergate_dataplane::DataPlane;
-use evergate_dataplane::random_bits;
+use evergate_dataplane::{DataPlane, random_bits};
 use evergate_gateway::{
     admission::{AdmissionControl, exchanges::KeyExchangePool, half_open::HalfOpenConfig},
     children::protection::PrefixTracker,
@@ -52,10 +49,10 @@ use evergate_gateway::{
         local::{IkePorts, LocalContext},
     },
 };
-use evergate_host::drift::DriftTracker;
 use evergate_ike::sa::IvCounter;
 use evergate_ownership::lease::LeaseTiming;
-use evergate_state::{MemberPlacement, Owner, State};
+use evergate_people::{enforcement::Enforcement, flow_log};
+use evergate_state::{MemberPlacement, Owner, State, Topic};
 use evergate_store::KeyRing;
 use evergate_tasks::Task;
 use std::{sync::Arc, thread};
@@ -100,8 +97,10 @@ pub async fn start(
         tasks,
         resolver.keep(Arc::clone(&running.gateways), stop.clone()),
     );
-    Task::essential("network-watch")
-        .spawn_tracked(tasks, network::watch(running.context(), tun, stop.clone()));
+    Task::essential("network-watch").spawn_tracked(
+        tasks,
+        network::watch((*running.context).clone(), tun, stop.clone()),
+    );
     let cluster = running.coordinator.cluster.clone();
     let parts = &running.gateways.parts;
     let (found, others) = watch::channel(Vec::new());
@@ -113,7 +112,7 @@ pub async fn start(
         );
     let guard = GuardSettings::of(config);
     let ports = guard.ports.clone();
-    let guarding = guard.keep(parts.clone(), running.replica.clone(), others.clone());
+    let guarding = guard.keep(Arc::clone(&running.gateways), others.clone());
     Task::essential("guard").spawn_until(tasks, stop, guarding);
     if let Some((source, fence_order)) = fencer.zip(kernel.into_fence_order()) {
         let keeper = FencerKeeper {
@@ -175,21 +174,16 @@ pub async fn start_on(
     let from_plane = decorator.plane_events(from_plane, &parts.log);
     // Subscribe before serving anything, so that hooks see every event.
     let events = parts.events.subscribe();
-    let context = cluster::MemberContext {
-        coordinator,
-        gateways: Arc::new(Gateways::new(parts, own.relays)),
-        replica,
-        drift: Arc::new(DriftTracker::default()),
-        health: own.health,
-    };
+    let gateways = Gateways::new(parts, own.relays);
+    let context = cluster::MemberContext::new(replica, coordinator, gateways, own.health);
     let dispatcher = Dispatcher {
         gateways: Arc::clone(&context.gateways),
         init_responder: InitResponder::start().context(NO_THREADS)?,
         health: context.health.clone(),
         foreign: ForeignMessages::default(),
     };
-    let stop = CancellationToken::new();
-    let tasks = TaskTracker::new();
+    let stop = context.stopping.clone();
+    let tasks = context.tasks.clone();
     protect(&context);
     let parts = &context.gateways.parts;
     parts
@@ -200,7 +194,7 @@ pub async fn start_on(
         .guard(&GuardSettings::of(config).rules(parts, &[]));
     let enforcement = machine
         .carries_packets()
-        .then(|| Enforcement::start(&context));
+        .then(|| Enforcement::start(parts, &context.name, &context.drift));
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
     if settings.is_some() {
@@ -220,20 +214,13 @@ pub async fn start_on(
     Task::essential("placement-report")
         .spawn_tracked(&tasks, put_in_place(told, me, place, stop.clone()));
     Ok(Arc::new(RunningMember {
-        name: member.name.clone(),
         hooks: MemberHooks::start(member, machine, &context.gateways, events),
-        replica: context.replica,
-        coordinator: context.coordinator,
-        gateways: context.gateways,
         credentials: own.credentials,
         radius: own.radius,
-        drift: context.drift,
         resolver: resolver::ResolverStatus::default(),
         streams,
-        health: context.health,
         state_dir: member.state_dir.clone(),
-        stopping: stop,
-        tasks,
+        context: Arc::new(context),
         keep_closed: config.dataplane.keep_closed,
         filters: enforcement.map(|enforcement| (enforcement, config.dataplane.tun.clone())),
     }))
@@ -277,7 +264,7 @@ impl MemberParts {
                 cluster: coordinator.cluster.clone(),
                 relays: Arc::clone(&relays),
                 ruled: coordinator.ruled.subscribe(),
-                applied: replica.applied(),
+                topics: Topic::ALL.map(|topic| replica.follow(topic)),
                 can_commit: coordinator.can_commit(),
                 edges,
                 dhcp: Arc::default(),
@@ -453,7 +440,7 @@ fn keep_up(
 
 /// Updates the protected prefixes as SAs change, including those of other members.
 async fn protect_for_all(replica: Replica, parts: Arc<ServiceParts>, stop: CancellationToken) {
-    let mut applied = replica.applied();
+    let mut applied = replica.follow(Topic::Sas);
     loop {
         parts.protection.follow(&parts.plane, &parts.log);
         tokio::select! {

@@ -7,7 +7,7 @@ use evergate_model::UnixMillis;
 use evergate_proto::forward::{
     CallRequest, ReadinessRequest, call_reply::Result as Answer, call_request::Call,
 };
-use evergate_state::{Command, RecordCommand, State};
+use evergate_state::{Command, RecordCommand, State, Topic};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -51,8 +51,8 @@ pub(crate) async fn keep(
             state.clock()
         })
     };
-    let following = follow(replica.applied(), written, &clock);
-    let expiring = expire_users(&log, replica.applied(), &clock);
+    let following = follow(replica.follow(Topic::Entries), written, &clock);
+    let expiring = expire_users(&log, replica.follow(Topic::People), &clock);
     let all = futures::future::join3(following, record(&log, &replica, &clock), expiring);
     stop.run_until_cancelled(all).await;
 }

@@ -9,7 +9,7 @@ use crate::{
     tunnel::{PeerKind, Tunnel},
 };
 use evergate_host::host_links;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::SaId;
 use evergate_proto::admin::{Observation, TrafficState};
 use std::{
@@ -24,7 +24,7 @@ evergate_catalog::limits! {
 }
 
 /// Returns the state of a connection, if this member has a tunnel of it or misses one.
-pub(crate) fn observation(view: &View, node: &RunningMember, name: &str) -> Option<Observation> {
+pub(crate) fn observation(view: &View, node: &MemberContext, name: &str) -> Option<Observation> {
     view.connections.get(name).cloned().or_else(|| {
         let sas: Vec<SaId> = node
             .replica
@@ -37,7 +37,7 @@ pub(crate) fn observation(view: &View, node: &RunningMember, name: &str) -> Opti
 /// Derives the states of the connections that are in doubt, and returns the outages.
 pub(crate) fn summarise(
     view: &mut View,
-    node: &RunningMember,
+    node: &MemberContext,
     losses: &Losses,
     down: Vec<DownConnection<'_>>,
 ) -> Vec<Symptom> {
@@ -130,7 +130,7 @@ pub(crate) fn summarise(
     symptoms
 }
 
-fn is_raised(node: &RunningMember, connection: &str) -> bool {
+fn is_raised(node: &MemberContext, connection: &str) -> bool {
     node.replica.read(|state| {
         state.alerts().iter().any(|alert| {
             alert.name == AlertKind::TunnelOutage.name() && alert.subject == connection
@@ -139,7 +139,7 @@ fn is_raised(node: &RunningMember, connection: &str) -> bool {
 }
 
 /// A loss that hits everybody, unless the alert of a connection tells of it.
-fn host_blocking(view: &View, node: &RunningMember, losses: &Losses) -> Option<Symptom> {
+fn host_blocking(view: &View, node: &MemberContext, losses: &Losses) -> Option<Symptom> {
     let loss = losses.lasting(Party::Everybody, Instant::now())?;
     let is_told = view
         .connections
@@ -188,7 +188,7 @@ fn representatives<'t>(
     chosen
 }
 
-fn outage(node: &RunningMember, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> Symptom {
+fn outage(node: &MemberContext, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> Symptom {
     let observation = tunnel.observation();
     let path = node.replica.read(|state| Some(state.sa(sa)?.path));
     let peer = path
@@ -228,7 +228,7 @@ fn outage(node: &RunningMember, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> S
 
 /// Says why this host cannot send to a peer, and what helps.
 pub(crate) fn unroutable(
-    node: &RunningMember,
+    node: &MemberContext,
     from: IpAddr,
     to: IpAddr,
 ) -> Option<(String, &'static str)> {

@@ -10,7 +10,7 @@ use crate::{
 };
 use evergate_host::{host_links, packet_path::Echo};
 use evergate_ike::record::{ChildRecord, ChildState, Record};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::SaId;
 use std::{
     cell::LazyCell,
@@ -135,7 +135,7 @@ impl Site {
 
 impl Echoes {
     /// Reads the answers to the probes of the last round.
-    pub(crate) fn collect(&mut self, node: &RunningMember, losses: &Losses) {
+    pub(crate) fn collect(&mut self, node: &MemberContext, losses: &Losses) {
         const FORGOTTEN_AFTER: Duration = Duration::from_secs(3 * 3600);
         self.0
             .retain(|_, site| site.sent.is_some_and(|at| at.elapsed() < FORGOTTEN_AFTER));
@@ -179,7 +179,7 @@ impl Echoes {
     }
 
     /// Probes the visited sites that have waited longest for it.
-    pub(crate) fn send(&mut self, node: &RunningMember, mtu: u32) {
+    pub(crate) fn send(&mut self, node: &MemberContext, mtu: u32) {
         let own = LazyCell::new(|| {
             Vec::from_iter(
                 host_links()
@@ -226,7 +226,7 @@ impl Echoes {
 /// Sends a probe, if one of this host's `own` addresses may send it through a Child SA. With an
 /// `mtu`, a large one follows.
 fn probe(
-    node: &RunningMember,
+    node: &MemberContext,
     sa: SaId,
     child: &ChildRecord,
     own: &[IpAddr],
@@ -273,7 +273,7 @@ fn probe(
     })
 }
 
-fn packets(node: &RunningMember, spi_in: u32) -> Option<[u64; 2]> {
+fn packets(node: &MemberContext, spi_in: u32) -> Option<[u64; 2]> {
     let stats = node.gateways.parts.plane.stats(spi_in)?;
     Some([stats.packets_in, stats.packets_out])
 }

@@ -21,7 +21,7 @@ pub use condition::{AlertKind, Symptom};
 use condition::Conditions;
 use evergate_config::Config;
 use evergate_host::until_tick;
-use evergate_member::running::RunningMember;
+use evergate_member::{cluster::MemberContext, running::RunningMember};
 use evergate_model::SaId;
 use evergate_proto::{
     admin::Observation,
@@ -99,7 +99,7 @@ impl Monitor {
     }
 
     /// Returns what is known now, without any work on the host.
-    pub fn observed(&self, node: &RunningMember, request: &ObserveRequest) -> Observed {
+    pub fn observed(&self, node: &MemberContext, request: &ObserveRequest) -> Observed {
         let mut forwarding = node.gateways.all();
         forwarding.retain(|service| service.may_send());
         let view = self.view.lock();

@@ -8,9 +8,11 @@ use crate::{
     losses::{Class, Loss, Losses, Party, Stream},
 };
 use evergate_host::packet_path::{Fate, Packet, Sample};
-use evergate_ike::policy::Policy;
-use evergate_ike::record::{ChildRecord, Record};
-use evergate_member::running::RunningMember;
+use evergate_ike::{
+    policy::Policy,
+    record::{ChildRecord, Record},
+};
+use evergate_member::cluster::MemberContext;
 use evergate_model::rights::TCP;
 use evergate_proto::admin::TrafficState;
 use std::{
@@ -26,7 +28,7 @@ const MAX_HOSTS: usize = 4096;
 
 /// Notes the samples of one round.
 pub(crate) struct Sorter<'a> {
-    pub(crate) node: &'a RunningMember,
+    pub(crate) node: &'a MemberContext,
     pub(crate) losses: &'a mut Losses,
     pub(crate) now: Instant,
     /// Whether the policy expects peers at any address.

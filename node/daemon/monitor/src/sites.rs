@@ -1,7 +1,7 @@
 //! Finds the connections that are wanted, but lack a Child SA.
 
 use evergate_ike::policy::{Connection, Policy};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use std::{
     collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
@@ -32,7 +32,7 @@ pub(crate) struct DownTimes(HashMap<String, Instant>);
 impl DownTimes {
     pub(crate) fn update<'p>(
         &mut self,
-        node: &RunningMember,
+        node: &MemberContext,
         policy: &'p Policy,
     ) -> Vec<DownConnection<'p>> {
         let before = std::mem::take(&mut self.0);
@@ -102,7 +102,7 @@ impl DownTimes {
 
 /// A child without a Child SA that is always wanted, or for which one end is trying.
 fn missing_child<'c>(
-    node: &RunningMember,
+    node: &MemberContext,
     connection: &'c Connection,
     has_failed: bool,
 ) -> Option<&'c String> {

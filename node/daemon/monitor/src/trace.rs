@@ -17,7 +17,7 @@ use evergate_ike::{
     policy::Policy,
     record::{ChildRecord, ChildState, Record},
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{
     GatewayId,
     rights::{Payload, TCP, UDP, Way},
@@ -69,7 +69,7 @@ pub fn packet_of(request: &TracePacketRequest) -> Result<Packet, (&'static str, 
 
 impl Monitor {
     /// The gateway whose owner can trace a packet best. Blocks.
-    pub fn gateway_for(&self, node: &RunningMember, packet: Packet) -> Option<GatewayId> {
+    pub fn gateway_for(&self, node: &MemberContext, packet: Packet) -> Option<GatewayId> {
         let policy = node.gateways.parts.policy.load();
         let settings = self.host.as_ref()?.lock().settings_for(&policy);
         let mut explainer = Explainer::new(&settings);
@@ -88,7 +88,7 @@ impl Monitor {
 
     /// Follows a packet and its answer through this member. Blocks for some tenths of a second.
     /// Returns `None` if the member has no host.
-    pub fn trace(&self, node: &RunningMember, packet: Packet) -> Option<TracePacketResponse> {
+    pub fn trace(&self, node: &MemberContext, packet: Packet) -> Option<TracePacketResponse> {
         let policy = node.gateways.parts.policy.load_full();
         let mut host = self.host.as_ref()?.lock();
         let settings = host.settings_for(&policy);
@@ -137,7 +137,7 @@ const WAY_BACK: &str = "way back";
 /// A trace in progress. A method returns `None` if the trace is over.
 struct Tracer<'a> {
     monitor: &'a Monitor,
-    node: &'a RunningMember,
+    node: &'a MemberContext,
     policy: &'a Policy,
     host: &'a mut Host,
     settings: &'a SampleSettings,
@@ -476,7 +476,7 @@ impl Tracer<'_> {
 }
 
 /// Finds the Child SA that takes a packet, or else one whose peer has the packet's remote end.
-fn find_sa(node: &RunningMember, flow: Flow) -> Option<(Arc<Record>, ChildRecord)> {
+fn find_sa(node: &MemberContext, flow: Flow) -> Option<(Arc<Record>, ChildRecord)> {
     let mut found = Vec::new();
     let mut after = None;
     loop {

@@ -1,6 +1,7 @@
 //! What a provider says about a person: the name, the groups, and whether the person is admitted.
 
-use evergate_ike::policy::{AccessPolicy, OidcProvider};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::portal::OidcProvider;
 use serde_json::Value;
 
 evergate_catalog::limits! {

@@ -3,7 +3,8 @@
 use crate::{OidcError, claims::Claims, quoted, requests, token::Keys};
 use anyhow::{Context, ensure};
 use evergate_handle::https::{HttpsClient, host_and_port};
-use evergate_ike::policy::{AccessPolicy, OidcProvider};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::portal::OidcProvider;
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
 use hyper::Uri;

@@ -8,7 +8,8 @@ use crate::{
 use evergate_catalog::log;
 use evergate_dns::names::resolve;
 use evergate_handle::MemberHandle;
-use evergate_ike::policy::{AccessPolicy, Admission};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::portal::Admission;
 use evergate_state::{Command, MAX_SIGN_IN_ENDPOINTS};
 use std::{
     cmp::Reverse,

@@ -3,7 +3,8 @@
 
 use crate::{OidcError, Providers, following::portal_providers};
 use evergate_catalog::log;
-use evergate_ike::policy::{AccessPolicy, OidcProvider};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::portal::OidcProvider;
 use evergate_state::Alert;
 use evergate_sync::Mutex;
 use std::collections::BTreeMap;

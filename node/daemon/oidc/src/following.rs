@@ -12,9 +12,12 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
-use evergate_ike::policy::{AccessPolicy, Admission, OidcProvider};
-use evergate_model::{Secret, UnixMillis};
-use evergate_state::{Account, Command, Outcome, PeopleCommand, State};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::{
+    Secret, UnixMillis,
+    portal::{Admission, OidcProvider},
+};
+use evergate_state::{Account, Command, Outcome, PeopleCommand, State, Topic};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -105,7 +108,7 @@ fn duty(node: &MemberHandle) -> Option<u64> {
 
 /// Waits until [`duty`] gives another value; `None` if the log has ended.
 async fn duty_changes(node: &MemberHandle, from: Option<u64>) -> Option<()> {
-    let mut applied = node.replica.applied();
+    let mut applied = node.replica.follow(Topic::Cluster);
     let mut leader = node.replica.cluster().leader();
     while duty(node) == from {
         tokio::select! {

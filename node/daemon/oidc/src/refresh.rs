@@ -8,8 +8,8 @@ use crate::{
     refused,
     requests::{TokenFailure, Tokens},
 };
-use evergate_ike::policy::{AccessPolicy, OidcProvider};
-use evergate_model::{Secret, UnixMillis};
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::{Secret, UnixMillis, portal::OidcProvider};
 
 /// What a provider says about a sign-in.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,8 +10,7 @@ use anyhow::{Context, ensure};
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
 use evergate_handle::https::HttpsClient;
-use evergate_ike::policy::OidcProvider;
-use evergate_model::Secret;
+use evergate_model::{Secret, portal::OidcProvider};
 use hyper::{
     Request, StatusCode,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT},

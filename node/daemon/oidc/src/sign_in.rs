@@ -8,8 +8,8 @@ use crate::{
     require,
     transaction::{Transaction, sha256},
 };
-use evergate_ike::policy::{AccessPolicy, OidcProvider};
-use evergate_model::UnixMillis;
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::{UnixMillis, portal::OidcProvider};
 use evergate_state::{ProviderGrant, Subject, TokenDigest};
 
 evergate_catalog::limits! {

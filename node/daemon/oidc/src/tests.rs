@@ -15,10 +15,11 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair},
 };
 use base64ct::{Base64UrlUnpadded, Encoding};
-use evergate_ike::policy::{
-    AccessPolicy, Admission, ConsoleGroups, OidcProvider, Portal, ProfileSettings,
+use evergate_ike::policy::AccessPolicy;
+use evergate_model::{
+    Secret, UnixMillis,
+    portal::{Admission, ConsoleGroups, OidcProvider, Portal, ProfileSettings},
 };
-use evergate_model::{Secret, UnixMillis};
 use evergate_state::{ProviderGrant, Subject};
 use hyper::StatusCode;
 use serde_json::{Value, json};

@@ -1,8 +1,7 @@
 //! The checks of a provider's tokens: the signature, and the claims that make a token valid.
 
 use crate::{OidcError, claims::Claims, refused, require};
-use evergate_ike::policy::OidcProvider;
-use evergate_model::UnixMillis;
+use evergate_model::{UnixMillis, portal::OidcProvider};
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
 use serde_json::Value;
 use std::time::Duration;

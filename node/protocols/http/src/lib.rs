@@ -1,6 +1,8 @@
-//! HTTP/1 with one request for each connection, and bounds on all that the other end controls.
+//! HTTP/1 with one request for each connection, and bounds on all that the other end controls; and
+//! the connections of [`grpc`].
 //!
-//! No function here is generic, so hyper's connections are compiled once for all callers.
+//! No server or client here is generic, so hyper's connections are compiled once for all callers.
 
 pub mod client;
+pub mod grpc;
 pub mod server;

@@ -7,6 +7,7 @@
 pub mod certificate;
 pub mod crypto;
 pub mod eap;
+mod encoding;
 pub mod env;
 mod fingerprint;
 pub mod identity;

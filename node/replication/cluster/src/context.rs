@@ -6,7 +6,7 @@ use crate::{
     failure::FailureSignal,
     queue::{ProposalQueue, ProposeError, QueuedProposal},
 };
-use evergate_state::{Command, FormatVersion, Outcome, State};
+use evergate_state::{Command, FormatVersion, Outcome, State, Topic};
 use evergate_store::{Histogram, KeyRing, keys_in_use::KeysInUse};
 use evergate_sync::RwLock;
 use std::{
@@ -20,7 +20,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) queue: ProposalQueue,
     pub(crate) state: RwLock<State>,
     pub(crate) owners: Owners,
-    pub(crate) applied: watch::Sender<u64>,
+    /// For each topic, its version; for [`Topic::Entries`], the number of applied entries.
+    pub(crate) topics: [watch::Sender<u64>; Topic::ALL.len()],
     pub(crate) failed: FailureSignal,
     pub(crate) ended: watch::Sender<bool>,
     pub(crate) commits: AtomicU64,
@@ -46,7 +47,7 @@ impl ReplicaContext {
             queue: ProposalQueue::new(),
             state: RwLock::new(State::new()),
             owners: Owners::default(),
-            applied: watch::Sender::new(0),
+            topics: Default::default(),
             failed: FailureSignal::default(),
             ended: watch::Sender::new(false),
             commits: AtomicU64::new(0),
@@ -96,6 +97,11 @@ impl ReplicaContext {
             }
             _ => Ok(()),
         }
+    }
+
+    /// See [`Replica::follow`].
+    pub(crate) fn follow(&self, topic: Topic) -> watch::Receiver<u64> {
+        self.topics[topic as usize].subscribe()
     }
 
     /// See [`Replica::read`].

@@ -6,7 +6,7 @@ use crate::{
     queue::{ProposeError, QueuedProposal},
     raft::{self, Cluster, EndSignals, JoinError, RaftConfig},
 };
-use evergate_state::{Command, FormatVersion, KeyId, Outcome, State};
+use evergate_state::{Command, FormatVersion, KeyId, Outcome, State, Topic};
 use evergate_store::{KeyRing, Latencies};
 use std::{
     fmt,
@@ -177,9 +177,24 @@ impl Replica {
         reported || self.cluster().members().iter().all(|m| m.id != own)
     }
 
-    /// The index of the last entry that was applied here.
-    pub fn applied(&self) -> watch::Receiver<u64> {
-        self.0.shared.applied.subscribe()
+    /// The number of entries that were applied here.
+    pub fn applied(&self) -> u64 {
+        *self.0.shared.topics[Topic::Entries as usize].borrow()
+    }
+
+    /// Changes after each entry that may have changed a topic.
+    pub fn follow(&self, topic: Topic) -> watch::Receiver<u64> {
+        self.0.shared.follow(topic)
+    }
+
+    /// Waits until a topic of the state meets a condition. The condition must be cheap: nothing is
+    /// applied while it runs.
+    pub async fn until(&self, topic: Topic, is_met: impl Fn(&State) -> bool) {
+        let mut changes = self.follow(topic);
+        while !self.read(&is_met) {
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
     }
 
     /// Counters since the replica was opened.
@@ -188,7 +203,7 @@ impl Replica {
         Stats {
             commits: shared.commits.load(Ordering::Relaxed),
             snapshots: shared.snapshots.load(Ordering::Relaxed),
-            applied: *shared.applied.borrow(),
+            applied: self.applied(),
         }
     }
 

@@ -59,6 +59,7 @@ impl State {
             .commands
             .iter()
             .map(|command| {
+                self.topics.note(command);
                 let before = cfg!(debug_assertions).then(|| self.table_sizes());
                 let user = match command {
                     Command::SetUser { name, .. } | Command::ChangePeople(name, _) => Some(name),
@@ -195,7 +196,7 @@ impl State {
                 epoch,
                 updates,
             } => self.update_sessions(*gateway, *epoch, updates),
-            Command::OrderSessions(order) => self.order_sessions(order),
+            Command::OrderSessions(order) => self.authorize_sessions(order),
             Command::AcceptLogin(login) => Ok(self.accept_login(login)),
             Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
             _ => Ok(Outcome::Applied),

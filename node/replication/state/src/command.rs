@@ -14,7 +14,7 @@ use crate::lease_terms::LeaseTerms;
 use crate::load::MemberLoad;
 use crate::logins::{LoginAttempt, LoginScope};
 use crate::secrets::SecretPurpose;
-use crate::sessions::{SessionOrder, SessionUpdate};
+use crate::sessions::{AuthorizationChange, SessionUpdate};
 use crate::usage::Usage;
 use evergate_ike::{
     identity::Identity,
@@ -306,7 +306,7 @@ pub enum Command {
         updates: Vec<(SaId, SessionUpdate)>,
     },
     /// Ends sessions, or changes their terms.
-    OrderSessions(SessionOrder),
+    OrderSessions(AuthorizationChange),
     /// Reports the RADIUS servers that do not answer a member.
     ReportSilentServers {
         /// The member's name.

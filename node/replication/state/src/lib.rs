@@ -68,6 +68,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod topics;
 mod usage;
 mod user_records;
 mod users;
@@ -104,11 +105,12 @@ pub use reservation::Reservation;
 pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use sessions::{
-    AcceptedLogin, AccountingSession, EndCause, ORDER_WINDOW, SessionKey, SessionOrder,
+    AcceptedLogin, AccountingSession, AuthorizationChange, EndCause, ORDER_WINDOW, SessionKey,
     SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
+pub use topics::Topic;
 pub use usage::{IkeSaUsage, Usage};
 pub use user_records::RecordCommand;
 pub use users::Bar;

@@ -23,6 +23,7 @@ use crate::{
     secrets::ClusterSecrets,
     sessions::Sessions,
     tickets::SuspendedTickets,
+    topics::TopicCounts,
     usage::{IkeSaUsage, Usage},
     users::Bars,
 };
@@ -105,6 +106,8 @@ pub struct State {
     pub(crate) changes: ChangeJournal<SaId>,
     /// The users whose access has changed recently.
     pub(crate) access_changes: ChangeJournal<String>,
+    /// The commands of each topic so far.
+    pub(crate) topics: TopicCounts,
 }
 
 /// The part of the state stored in snapshots.

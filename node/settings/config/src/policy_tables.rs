@@ -10,9 +10,10 @@ use crate::{
 };
 use evergate_ike::policy::{
     AccessPolicy, AccessRule, AcmeCertificate, AlertPolicy, Authority, Connection, GatewayConfig,
-    OidcProvider, Policy, Pool, Portal, Ppk, PrivateKey, Quota, RadiusGroup, RetransmitPolicy,
-    SharedSecret, TunnelInterface, User,
+    Policy, Pool, Ppk, PrivateKey, Quota, RadiusGroup, RetransmitPolicy, SharedSecret,
+    TunnelInterface, User,
 };
+use evergate_model::portal::{OidcProvider, Portal};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, str::FromStr};
 

@@ -109,10 +109,14 @@ impl Interfaces {
         }
     }
 
-    /// Whether something failed or the exclusive filter is gone, and [`Self::restore`] is due. The
-    /// kernel does not report the latter, so it must be polled.
-    pub fn is_incomplete(&mut self) -> bool {
-        self.incomplete || self.exclusive_filter.is_gone()
+    /// Whether something has failed, so that [`Self::restore`] is due.
+    pub fn is_incomplete(&self) -> bool {
+        self.incomplete
+    }
+
+    /// Whether another program has removed the exclusive filter.
+    pub fn is_filter_gone(&mut self) -> bool {
+        self.exclusive_filter.is_gone()
     }
 
     /// Brings up a device that only represents firewall marks, and that no route leads to.

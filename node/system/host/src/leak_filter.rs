@@ -8,7 +8,10 @@
 
 use crate::{
     ProtectionConfig,
-    nftables::{Base, Expression, FAMILIES, NftFamily, NftKeyType, Nftables, Transaction, within},
+    nftables::{
+        ADDRESS_OFFSETS, Base, Expression, FAMILIES, NftFamily, NftKeyType, Nftables, ROOM,
+        Transaction, octets, within,
+    },
     routes::PrefixPolicy,
 };
 use evergate_catalog::log;
@@ -32,10 +35,6 @@ const NETS: [&str; 2] = ["nets4", "nets6"];
 const HOSTS: [&str; 2] = ["hosts4", "hosts6"];
 /// Elements per transaction, sized to fit the socket buffer.
 const AT_ONCE: usize = 500;
-/// Maximum transaction size in bytes, enough for about 50,000 prefixes.
-pub(crate) const ROOM: i32 = 16 << 20;
-/// Offsets of source and destination in the IPv4 and IPv6 headers.
-pub(crate) const ADDRESS_OFFSETS: [(u32, u32); 2] = [(12, 16), (8, 24)];
 /// Destinations that are always exempt: multicast, broadcast and link-local.
 const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
 /// Neighbour discovery message types (RFC 4861 §4).
@@ -75,6 +74,11 @@ impl LeakFilter {
             leak_filter.make_table()?;
         }
         Ok(leak_filter)
+    }
+
+    /// Whether the kernel has only a part of the rules.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.incomplete
     }
 
     /// Whether the rules were removed, as by a firewall reload that flushes everything, or were
@@ -285,13 +289,6 @@ fn is_host(net: &IpNet) -> bool {
 /// Returns the address if the prefix is a single protected host.
 fn host(net: IpNet, policy: PrefixPolicy) -> Option<IpAddr> {
     (is_host(&net) && policy != PrefixPolicy::Bypass).then(|| net.addr())
-}
-
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(a) => a.octets().to_vec(),
-        IpAddr::V6(a) => a.octets().to_vec(),
-    }
 }
 
 /// Returns the addresses whose narrowest enclosing prefix maps to true, as non-adjacent ranges:

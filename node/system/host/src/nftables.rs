@@ -5,15 +5,17 @@ mod counter;
 mod expression;
 mod lasting_table;
 mod maps;
+mod removals;
 mod tables;
 pub(crate) mod trace;
 
+pub(crate) use expression::{ADDRESS_OFFSETS, FAMILIES, octets, within};
 pub use expression::{Base, Expression, FlowSet, PortRange};
-pub(crate) use expression::{FAMILIES, within};
 #[cfg(test)]
 pub(crate) use lasting_table::has_table;
 pub use lasting_table::remove_lasting_tables;
 pub(crate) use lasting_table::{LastingTable, TablePurpose};
+pub(crate) use removals::TableRemovals;
 
 use crate::rtnl;
 use expression::encode;
@@ -24,6 +26,9 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     time::Duration,
 };
+
+/// Maximum transaction size in bytes, enough for about 50,000 prefixes.
+pub(crate) const ROOM: i32 = 16 << 20;
 
 const SUBSYSTEM: u16 = 10;
 const BATCH_BEGIN: u16 = 16;

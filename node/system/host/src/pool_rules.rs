@@ -3,12 +3,14 @@
 
 use crate::{
     HostError,
-    leak_filter::{ADDRESS_OFFSETS, octets, ranges},
-    nftables::{Base, Expression, LastingTable, NftFamily, NftKeyType, TablePurpose, Transaction},
+    leak_filter::ranges,
+    nftables::{
+        ADDRESS_OFFSETS, Base, Expression, LastingTable, NftFamily, NftKeyType, TablePurpose,
+        Transaction, octets,
+    },
     refused,
 };
-use evergate_model::prefix::PrefixMap;
-use evergate_model::rights::DHCP_SERVER_PORT;
+use evergate_model::{prefix::PrefixMap, rights::DHCP_SERVER_PORT};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr};
 

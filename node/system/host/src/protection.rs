@@ -204,7 +204,15 @@ impl RouteProtection {
         self.kernel.lacks_leak_filter.clone()
     }
 
-    /// Whether the leak filter is gone. The kernel does not report this, so it must be polled.
+    /// Whether a change of the leak filter has failed, so that [`Self::restore`] is due.
+    pub fn is_incomplete(&self) -> bool {
+        self.kernel
+            .leak_filter
+            .as_ref()
+            .is_some_and(LeakFilter::is_incomplete)
+    }
+
+    /// Whether the leak filter is gone.
     pub fn is_leak_filter_gone(&mut self) -> bool {
         self.kernel
             .leak_filter

@@ -1,7 +1,7 @@
 //! Detects changes to this host's addresses, links, routes and rules, including changes that other
 //! programs make to ours.
 
-use crate::{interfaces, netlink, reception, rtnl};
+use crate::{interfaces, netlink, nftables::TableRemovals, reception, rtnl};
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::{io, os::fd::AsFd, time::Duration};
@@ -27,6 +27,7 @@ pub struct NetworkWatch {
     device: Option<u32>,
     /// The port from which our own rules and routes are changed.
     port: u32,
+    tables: Option<TableRemovals>,
 }
 
 /// A summary of the changes.
@@ -39,14 +40,17 @@ pub struct NetworkChanges {
     /// Another program changed our own state
     /// ([`RouteProtection::restore`](crate::protection::RouteProtection::restore)).
     pub own: bool,
+    /// One of our nftables tables may be gone; see [`NetworkWatch::with_tables`].
+    pub tables: bool,
 }
 
 impl NetworkChanges {
-    /// Anything may have changed.
+    /// Anything that rtnetlink reports may have changed.
     const ALL: Self = Self {
         network: true,
         addresses: true,
         own: true,
+        tables: false,
     };
 
     /// Whether anything has changed.
@@ -72,7 +76,20 @@ impl NetworkWatch {
             socket: rtnl::listen(NETLINK_ROUTE, &GROUPS)?,
             device: nix::net::if_::if_nametoindex(tun).ok(),
             port,
+            tables: None,
         })
+    }
+
+    /// Also watches for the removal of our nftables tables, if the kernel has netfilter.
+    ///
+    /// # Errors
+    /// If the kernel returns another error.
+    pub fn with_tables(mut self) -> io::Result<Self> {
+        self.tables = match TableRemovals::open() {
+            Err(e) if e.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
+            opened => Some(opened?),
+        };
+        Ok(self)
     }
 
     /// Waits up to `timeout` for changes and returns them.
@@ -80,7 +97,12 @@ impl NetworkWatch {
     /// # Errors
     /// If the kernel returns an error.
     pub fn wait(&self, timeout: Duration) -> io::Result<NetworkChanges> {
-        let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
+        let sockets = self
+            .tables
+            .iter()
+            .map(AsFd::as_fd)
+            .chain([self.socket.as_fd()]);
+        let mut fds = Vec::from_iter(sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         match poll(&mut fds, timeout) {
             Ok(0) | Err(nix::errno::Errno::EINTR) => Ok(NetworkChanges::default()),
@@ -100,6 +122,7 @@ impl NetworkWatch {
                 Err(_) => changed = NetworkChanges::ALL,
             }
         }
+        changed.tables = self.tables.as_ref().is_some_and(TableRemovals::any);
         changed
     }
 
@@ -195,11 +218,13 @@ mod tests {
             socket: Socket::new(NETLINK_ROUTE).unwrap(),
             device: Some(7),
             port: 9,
+            tables: None,
         };
         let heard = |network, addresses, own| NetworkChanges {
             network,
             addresses,
             own,
+            tables: false,
         };
         let nothing = heard(false, false, false);
         let by = |port: u32, mut message: Vec<u8>| {

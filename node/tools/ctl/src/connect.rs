@@ -4,8 +4,8 @@ use super::{
     CtlArgs,
     error::{CtlArgumentError, CtlError},
 };
+use evergate_http::grpc::{self, Connection, Dial};
 use evergate_proto::admin::admin_client::AdminClient;
-use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
@@ -23,7 +23,7 @@ use tonic::{
     Request, Status,
     metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
-    transport::{Channel, Endpoint, Uri},
+    transport::{Channel, Endpoint},
 };
 
 /// Time to connect to one member.
@@ -132,11 +132,11 @@ fn endpoint() -> Endpoint {
 
 async fn to_socket(socket: &Path) -> Result<Channel, CtlError> {
     let path = socket.to_owned();
-    let connector = tower::service_fn(move |_: Uri| {
+    let dial: Dial = Box::new(move || {
         let path = path.clone();
-        async move { UnixStream::connect(path).await.map(TokioIo::new) }
+        Box::pin(async move { UnixStream::connect(path).await.map(Connection::new) })
     });
-    let connected = endpoint().connect_with_connector(connector).await;
+    let connected = grpc::connect(endpoint(), dial).await;
     connected.map_err(|error| CtlError::Unreachable {
         socket: socket.to_owned(),
         cause: innermost(&error),
@@ -149,10 +149,10 @@ async fn to_server(
 ) -> Result<Channel, tonic::transport::Error> {
     let server = server.clone();
     let tls = tls.clone();
-    let connector = tower::service_fn(move |_: Uri| {
+    let dial: Dial = Box::new(move || {
         let server = server.clone();
         let tls = tls.clone();
-        async move {
+        Box::pin(async move {
             let tcp = TcpStream::connect(&server.address).await?;
             tcp.set_nodelay(true)?;
             let mut stream = tls.connect(server.name, tcp).await?;
@@ -168,13 +168,13 @@ async fn to_server(
             // In TLS 1.3 a refusal of our certificate follows the handshake. Waiting for the
             // member's first bytes reveals the refusal here, with its reason.
             tokio::io::AsyncBufReadExt::fill_buf(&mut stream).await?;
-            io::Result::Ok(TokioIo::new(stream))
-        }
+            io::Result::Ok(Connection::new(stream))
+        })
     });
     let endpoint = endpoint()
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE);
-    endpoint.connect_with_connector(connector).await
+    grpc::connect(endpoint, dial).await
 }
 
 /// The cause at the bottom of an error.

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{output, password};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use evergate_ike::policy::{ConnectMode, ProfileSettings};
+use evergate_model::portal::{ConnectMode, ProfileSettings};
 use evergate_proto::admin::GetClientSettingsRequest;
 use evergate_provision::{
     files,

@@ -15,7 +15,7 @@ use axum::{
     },
     response::IntoResponse,
 };
-use evergate_ike::policy::{self, ConnectMode};
+use evergate_model::portal::ConnectMode;
 use evergate_proto::portal::{DeviceCredential, ProfileSettings, Site};
 use evergate_provision::{
     archive,
@@ -108,7 +108,7 @@ fn profile(
         address: settings.address,
         certificate: None,
         password: Some(credential.password.clone().into()),
-        settings: policy::ProfileSettings {
+        settings: evergate_model::portal::ProfileSettings {
             connect: match settings.connect.as_str() {
                 "on-demand" => ConnectMode::OnDemand,
                 "always" => ConnectMode::Always,

@@ -64,7 +64,7 @@ struct JoiningHost<'a> {
 pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     let invitation = read_invitation(&arguments.token)?;
-    let applicant = JoiningHost {
+    let joining = JoiningHost {
         name: member_name(arguments.name.as_deref())?,
         is_arbiter: arguments.arbiter || invitation.token.is_for_arbiter(),
         host: &arguments.host,
@@ -76,13 +76,13 @@ pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
         is_arbiter,
         host,
         ..
-    } = &applicant;
+    } = &joining;
     ensure!(
         !(*is_arbiter && host.web.is_given()),
         "an arbiter has no web console: leave --console out"
     );
     host.web.check(&[])?;
-    let token = applicant.invitation.token.digest();
+    let token = joining.invitation.token.digest();
     let pending = Pending::lock(format!(
         "join {name} {is_arbiter} {:?} {token:?}",
         host.listen
@@ -94,7 +94,7 @@ pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     if !pending.is_written() {
         pending.check_unused()?;
         network::check_ike_ports()?;
-        has_portal = applicant.write_files(&pending)?;
+        has_portal = joining.write_files(&pending)?;
     }
     if !is_arbiter {
         super::firewall::set_up(host, true, has_portal)?;

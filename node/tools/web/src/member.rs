@@ -1,15 +1,15 @@
 //! The connection to the member's socket for the console or the portal.
 
 use crate::ClientAddress;
+use evergate_http::grpc::{self, Connection, Dial};
 use evergate_proto::admin::admin_client::AdminClient;
-use hyper_util::rt::TokioIo;
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::net::UnixStream;
 use tonic::{
     Request, Status,
     metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
-    transport::{Channel, Endpoint, Uri},
+    transport::{Channel, Endpoint},
 };
 
 /// The interval of pings while a call is open. A member that leaves one unanswered for twice as
@@ -67,9 +67,9 @@ impl Member {
     /// Prepares a connection to the first of these sockets that accepts one. No member need run.
     pub fn new(sockets: Vec<PathBuf>) -> Self {
         let sockets: Arc<[PathBuf]> = sockets.into();
-        let connector = tower::service_fn(move |_: Uri| {
+        let dial: Dial = Box::new(move || {
             let sockets = Arc::clone(&sockets);
-            async move {
+            Box::pin(async move {
                 let mut result = Err(io::ErrorKind::NotFound.into());
                 for socket in sockets.iter() {
                     result = UnixStream::connect(socket).await;
@@ -77,14 +77,14 @@ impl Member {
                         break;
                     }
                 }
-                result.map(TokioIo::new)
-            }
+                result.map(Connection::new)
+            })
         });
         // The URI is a placeholder: the connector knows where to go.
         let endpoint = Endpoint::from_static("http://evergate")
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING * 2);
-        Self(endpoint.connect_with_connector_lazy(connector))
+        Self(grpc::connect_lazily(&endpoint, dial))
     }
 
     /// A channel for the calls of any service.

@@ -1,8 +1,8 @@
 //! The caller of a call, and the call in progress.
 
-use super::{sessions, tokens};
-use crate::AdminError;
-use evergate_member::running::RunningMember;
+use super::sessions;
+use evergate_api::{AdminError, secrets};
+use evergate_handle::MemberHandle;
 use evergate_model::UnixMillis;
 use evergate_state::{ApiRole, ApiToken};
 
@@ -17,7 +17,7 @@ pub(crate) struct Caller {
     /// The certificates that the credential depends on, in DER.
     pub(super) chain: Vec<Vec<u8>>,
     /// The digest of the API token that the caller has shown, or on which its session depends.
-    pub(super) token: Option<tokens::Digest>,
+    pub(super) token: Option<secrets::Digest>,
     /// The session of the console that the caller has shown.
     pub(super) session: Option<sessions::Found>,
 }
@@ -35,17 +35,17 @@ impl Caller {
         }
     }
 
-    pub(super) fn session_digest(&self) -> Option<tokens::Digest> {
+    pub(super) fn session_digest(&self) -> Option<secrets::Digest> {
         Some(self.session.as_ref()?.session.token.digest)
     }
 
     /// Expiry time of the caller's certificate or API token, on the cluster's clock. For a session
     /// it is that of the underlying credential: what a session creates outlasts the session.
-    pub(super) fn credential_until(&self, node: &RunningMember) -> Option<UnixMillis> {
+    pub(super) fn credential_until(&self, node: &MemberHandle) -> Option<UnixMillis> {
         if let Some(found) = &self.session {
             return found.session.credential_until;
         }
-        let clock = &node.gateways.parts.local.clock;
+        let clock = &node.clock;
         let now = clock.now();
         let left = self.expires_at_ms?.saturating_sub(clock.shown(now));
         Some(UnixMillis(now.0.saturating_add(left)))
@@ -54,7 +54,7 @@ impl Caller {
     /// A token that is revoked together with the caller's certificate or API token.
     pub(super) fn child(
         &self,
-        digest: tokens::Digest,
+        digest: secrets::Digest,
         role: ApiRole,
         until: UnixMillis,
     ) -> ApiToken {
@@ -86,11 +86,4 @@ impl Call {
         let call = request.extensions().get().cloned();
         call.ok_or_else(|| AdminError::Internal("the call has not been authorised".into()))
     }
-}
-
-/// Cryptographically random bytes.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    evergate_ike::env::Entropy::fill(&mut evergate_gateway::clock::SystemEntropy, &mut bytes);
-    bytes
 }

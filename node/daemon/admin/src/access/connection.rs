@@ -1,7 +1,8 @@
 //! A connection to the API, and the client at its other end.
 
 use super::{Access, ApiTls, Caller, tokens};
-use crate::AdminError;
+use evergate_api::{AdminError, secrets};
+use evergate_http::grpc::Connection;
 use evergate_interconnect::{BoxStream, handshakes::HandshakePermit};
 use evergate_state::ApiRole;
 use evergate_sync::{Mutex, MutexGuard};
@@ -20,7 +21,7 @@ use tokio::{
     sync::OwnedSemaphorePermit,
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tonic::{codegen::http::HeaderValue, transport::server::Connected};
+use tonic::codegen::http::HeaderValue;
 
 /// The other end of a connection.
 pub(crate) struct ApiClient {
@@ -50,7 +51,7 @@ struct ClientState {
     /// The client's slot among the connections of its role, once it has authenticated.
     place: Option<OwnedSemaphorePermit>,
     /// The digests of the valid tokens that the client has shown.
-    tokens: BTreeSet<tokens::Digest>,
+    tokens: BTreeSet<secrets::Digest>,
 }
 
 impl ApiClient {
@@ -195,11 +196,9 @@ impl Drop for ApiStream {
     }
 }
 
-impl Connected for ApiStream {
-    type ConnectInfo = Arc<ApiClient>;
-
-    fn connect_info(&self) -> Arc<ApiClient> {
-        Arc::clone(&self.client)
+impl From<ApiStream> for Connection {
+    fn from(stream: ApiStream) -> Self {
+        Self::with_peer(stream.client.clone(), stream)
     }
 }
 

@@ -2,8 +2,8 @@
 //! the person for whom it is made, and all people share one connection. The portal's
 //! socket is made in the same way.
 
-use super::{Access, ApiStream, Caller, Places, tokens::Digest};
-use crate::AdminError;
+use super::{Access, ApiStream, Caller, RoleSlots};
+use evergate_api::{AdminError, browser::UNKNOWN_CLIENT, secrets::Digest};
 use evergate_state::ApiRole;
 use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use http_body_util::{BodyStream, StreamBody};
@@ -11,7 +11,6 @@ use hyper::body::Frame;
 use nix::libc::{O_NOFOLLOW, O_PATH};
 use std::{
     fs, io,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     os::{
         fd::AsRawFd,
         unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt},
@@ -54,13 +53,6 @@ evergate_catalog::limits! {
 /// Interval at which the token of a response in progress is checked again.
 const RECHECK: Duration = Duration::from_secs(2);
 
-/// The header in which the console names the address of its client.
-const CLIENT_HEADER: &str = "x-evergate-client";
-
-/// Stands for the client's address if the console names none.
-pub(crate) const UNKNOWN_CLIENT: SocketAddr =
-    SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
-
 const SIGN_IN: &str = "/evergate.admin.v1.Admin/SignIn";
 
 const LIST_PROVIDERS: &str = "/evergate.admin.v1.Admin/ListProviders";
@@ -84,16 +76,9 @@ pub(super) fn anonymous() -> Caller {
     Caller::named("console".into(), ApiRole::Reader)
 }
 
-/// The address of the console's client.
-pub(crate) fn client_address(headers: &HeaderMap) -> SocketAddr {
-    let named = headers.get(CLIENT_HEADER).and_then(|v| v.to_str().ok());
-    let named = named.and_then(|text| text.parse().ok());
-    named.unwrap_or(UNKNOWN_CLIENT)
-}
-
 /// The slots of calls on the console socket.
 pub(super) struct ConsoleCalls {
-    by_role: Places,
+    by_role: RoleSlots,
     sign_ins: Arc<Semaphore>,
     /// Counted apart, so that a provider that hangs keeps nobody from signing in with a code.
     at_providers: Arc<Semaphore>,
@@ -103,7 +88,7 @@ pub(super) struct ConsoleCalls {
 impl ConsoleCalls {
     pub(super) fn new() -> Self {
         Self {
-            by_role: Places::new(MAX_CONSOLE_CALLS),
+            by_role: RoleSlots::new(MAX_CONSOLE_CALLS),
             sign_ins: Arc::new(Semaphore::new(MAX_ANONYMOUS_CALLS)),
             at_providers: Arc::new(Semaphore::new(MAX_ANONYMOUS_CALLS)),
             watches: Arc::new(Semaphore::new(MAX_ANONYMOUS_CALLS)),

@@ -1,6 +1,7 @@
 //! Access control. Every call passes [`Guarded`], which identifies the caller, checks the role,
 //! bounds what the call may cost and gives it a request ID.
 
+pub(crate) mod audit;
 mod caller;
 mod connection;
 pub(crate) mod console;
@@ -12,18 +13,19 @@ mod tcp;
 mod tls;
 pub(crate) mod tokens;
 
-pub(crate) use caller::{Call, Caller, random};
+pub(crate) use caller::{Call, Caller};
 pub(crate) use connection::ApiStream;
 pub(crate) use roles::role_from_proto;
 pub(crate) use roles::role_to_proto;
 pub(crate) use tcp::{MAX_STREAMS, accept, listen};
 pub(crate) use tls::ApiTls;
 
-use crate::{AdminError, audit, background};
 use connection::ApiClient;
+use evergate_api::{AdminError, background, browser, secrets::random};
 use evergate_catalog::log;
+use evergate_http::grpc;
 use evergate_limiter::{RateLimit, make_room};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_oidc::Providers;
 use evergate_state::ApiRole;
 use evergate_sync::Mutex;
@@ -81,9 +83,9 @@ const REQUEST_ID: &str = "x-request-id";
 const MAX_REQUEST_ID: usize = 64;
 
 /// A number of slots for each role.
-struct Places([Arc<Semaphore>; ApiRole::ALL.len()]);
+struct RoleSlots([Arc<Semaphore>; ApiRole::ALL.len()]);
 
-impl Places {
+impl RoleSlots {
     fn new(each: usize) -> Self {
         Self(ApiRole::ALL.map(|_| Arc::new(Semaphore::new(each))))
     }
@@ -97,13 +99,13 @@ impl Places {
 
 /// State shared by all connections of a member.
 pub(crate) struct Access {
-    pub(crate) node: Arc<RunningMember>,
+    pub(crate) node: Arc<MemberContext>,
     /// The TLS settings, if the API is served over TCP.
     tls: Option<Arc<ApiTls>>,
     /// The client of the OpenID providers.
     pub(crate) providers: Arc<Providers>,
-    connections: Places,
-    calls: Places,
+    connections: RoleSlots,
+    calls: RoleSlots,
     console_calls: console::ConsoleCalls,
     restricted: Mutex<sessions::Restricted>,
     /// Limits the log lines about unauthenticated clients.
@@ -113,13 +115,13 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(node: Arc<RunningMember>, tls: Option<Arc<ApiTls>>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<MemberContext>, tls: Option<Arc<ApiTls>>) -> Arc<Self> {
         Arc::new(Self {
             node,
             tls,
             providers: Arc::new(Providers::new()),
-            connections: Places::new(MAX_CONNECTIONS),
-            calls: Places::new(MAX_CALLS),
+            connections: RoleSlots::new(MAX_CONNECTIONS),
+            calls: RoleSlots::new(MAX_CALLS),
             console_calls: console::ConsoleCalls::new(),
             restricted: Mutex::default(),
             unauthenticated: RateLimit::per_second(REFUSALS_PER_SECOND),
@@ -152,12 +154,12 @@ impl Access {
         request: &Request<Body>,
         request_id: &str,
     ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
-        let client = request.extensions().get::<Arc<ApiClient>>();
+        let client = grpc::peer::<ApiClient>(request.extensions());
         let client = client.ok_or_else(|| AdminError::Internal("the client is unknown".into()))?;
         let path = request.uri().path();
         let headers = request.headers();
         let from = match client.is_console() {
-            true => Some(console::client_address(headers)),
+            true => Some(browser::client_address(headers)),
             false => client.from,
         };
         let caller = match client.is_console() && console::is_anonymous(path) {
@@ -171,7 +173,7 @@ impl Access {
             caller: caller?,
             from,
             request_id: request_id.to_owned(),
-            method: crate::error::clipped(&path.rsplit('/').next().unwrap_or_default()),
+            method: evergate_api::error::clipped(&path.rsplit('/').next().unwrap_or_default()),
         };
         let Caller { name, role, .. } = &call.caller;
         if let Some(error) = denial(&call, path, client.is_console()) {
@@ -229,7 +231,7 @@ impl Guarded {
             request =
                 request.map(|body| Body::new(Limited::new(body, MAX_REQUEST).map_err(too_long)));
         }
-        let client = request.extensions().get::<Arc<ApiClient>>();
+        let client = grpc::peer::<ApiClient>(request.extensions());
         let is_shared = client.is_some_and(|client| client.is_console());
         let token = call.caller.session_digest().or(call.caller.token);
         request.extensions_mut().insert(call);

@@ -4,9 +4,10 @@ use super::{
     Access, Call,
     sessions::{self, Found, MAX_PERSON_NAME, is_name_letter},
 };
-use crate::{AdminError, audit};
-use evergate_ike::policy::{ConsoleGroups, OidcProvider};
-use evergate_oidc::{OidcError, Purpose, Times, Verified};
+use crate::access::audit;
+use evergate_api::AdminError;
+use evergate_oidc::{Purpose, Times, Verified};
+use evergate_people::console_roles::{failed, gives_roles, role_of};
 use evergate_proto::admin::{
     BeginProviderSignInRequest, BeginProviderSignInResponse, FinishProviderSignInRequest,
     ListProvidersResponse, SignInResponse,
@@ -23,36 +24,12 @@ evergate_catalog::limits! {
     const PROVIDER_SESSION_LIFETIME: Duration = Duration::from_secs(3600);
 }
 
-/// Whether a provider can give anybody a role.
-pub(crate) fn gives_roles(provider: &OidcProvider) -> bool {
-    provider.console != ConsoleGroups::default()
-}
-
-/// The highest role that one of these groups gives.
-pub(crate) fn role_of(roles: &ConsoleGroups, groups: &[String]) -> Option<ApiRole> {
-    let all = [
-        (ApiRole::Administrator, &roles.administrators),
-        (ApiRole::Operator, &roles.operators),
-        (ApiRole::Reader, &roles.readers),
-    ];
-    let mut held = all.into_iter();
-    let highest = held.find(|(_, named)| named.iter().any(|group| groups.contains(group)));
-    highest.map(|(role, _)| role)
-}
-
 /// A name from a provider in the form that `ctl console revoke` takes.
 fn session_name(claimed: &str) -> String {
     let letters = claimed.chars().take(MAX_PERSON_NAME);
     letters
         .map(|c| if is_name_letter(c) { c } else { '_' })
         .collect()
-}
-
-pub(crate) fn failed(error: OidcError) -> AdminError {
-    match error {
-        OidcError::Refused(why) => AdminError::Denied(why),
-        OidcError::Unavailable(why) => AdminError::Unavailable(why),
-    }
 }
 
 impl Access {
@@ -120,7 +97,7 @@ impl Access {
         let policy = self.node.policy();
         let times = Times {
             cluster: sessions::now(node),
-            calendar: node.gateways.parts.local.clock.calendar(),
+            calendar: node.clock.calendar(),
         };
         let access = &policy.access;
         let transaction = &request.transaction;
@@ -177,19 +154,6 @@ fn unissued(person: Verified, name: String, role: ApiRole, times: Times) -> Cons
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_highest_role_counts_and_other_groups_give_none() {
-        let roles = ConsoleGroups {
-            readers: vec!["staff".into()],
-            operators: vec!["noc".into()],
-            administrators: vec!["root".into()],
-        };
-        let role = |groups: [&str; 2]| role_of(&roles, &groups.map(String::from));
-        assert_eq!(role(["staff", "noc"]), Some(ApiRole::Operator));
-        assert_eq!(role(["staff", "root"]), Some(ApiRole::Administrator));
-        assert_eq!(role(["Root", "guests"]), None);
-    }
 
     #[test]
     fn a_name_from_a_provider_can_be_revoked() {

@@ -7,7 +7,7 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use aws_lc_rs::digest::{Context as Hasher, SHA256};
 use evergate_ike::certificate::{Certificate, Crl};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_state::{CertificateTag, Command, MAX_API_REVOCATIONS};
 use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject};
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
@@ -70,7 +70,7 @@ impl CrlFile {
     }
 
     /// Proposes the entries that the cluster lacks, as many as it has room for.
-    pub(super) fn share(&self, node: &RunningMember) {
+    pub(super) fn share(&self, node: &MemberContext) {
         let shared = shared(node);
         let listed = self.listed.load();
         let room = MAX_API_REVOCATIONS.saturating_sub(shared.len());
@@ -89,7 +89,7 @@ impl CrlFile {
     }
 
     /// Returns a warning if some entries cannot be replicated to the other members.
-    pub(super) fn unshared(&self, node: &RunningMember) -> Option<String> {
+    pub(super) fn unshared(&self, node: &MemberContext) -> Option<String> {
         let shared = shared(node);
         let count = self.listed.load().tags.difference(&shared).count();
         (count > 0 && shared.len() >= MAX_API_REVOCATIONS).then(|| {
@@ -101,13 +101,13 @@ impl CrlFile {
     }
 }
 
-fn shared(node: &RunningMember) -> Arc<BTreeSet<CertificateTag>> {
+fn shared(node: &MemberContext) -> Arc<BTreeSet<CertificateTag>> {
     node.replica
         .read(|state| Arc::clone(state.api_revocations()))
 }
 
 /// Whether one of these files, or of those of any other member, lists a certificate.
-pub(super) fn is_revoked(node: &RunningMember, files: &[CrlFile], of: &Certificate) -> bool {
+pub(super) fn is_revoked(node: &MemberContext, files: &[CrlFile], of: &Certificate) -> bool {
     let tag = tag(&of.issuer, &of.serial);
     shared(node).contains(&tag) || files.iter().any(|f| f.listed.load().tags.contains(&tag))
 }

@@ -1,6 +1,6 @@
 //! The role that each call needs.
 
-use crate::AdminError;
+use evergate_api::AdminError;
 use evergate_proto::admin::Role;
 use evergate_state::ApiRole;
 

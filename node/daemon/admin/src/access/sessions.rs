@@ -3,15 +3,15 @@
 //! They are replicated. While nothing can be committed, a member keeps *restricted* ones in its
 //! memory instead, which are valid at this member only, and only for reading.
 
-use super::{
-    Access, Call, Caller,
-    providers::gives_roles,
-    role_from_proto, role_to_proto,
-    tokens::{self, Digest},
+use super::{Access, Call, Caller, role_from_proto, role_to_proto, tokens};
+use crate::access::audit;
+use evergate_api::{
+    AdminError,
+    secrets::{self, Digest},
 };
-use crate::{AdminError, audit};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
+use evergate_people::console_roles::gives_roles;
 use evergate_proto::admin::{
     CreateSignInCodeRequest, CreateSignInCodeResponse, ListSessionsResponse, RevokeSessionsRequest,
     RevokeSessionsResponse, Session, SignInResponse, SignOutResponse,
@@ -86,24 +86,24 @@ pub(super) struct Found {
     pub(super) is_restricted: bool,
 }
 
-pub(super) fn now(node: &RunningMember) -> UnixMillis {
-    node.gateways.parts.local.clock.now()
+pub(super) fn now(node: &MemberContext) -> UnixMillis {
+    node.clock.now()
 }
 
-pub(super) fn shown(node: &RunningMember, at: UnixMillis) -> u64 {
-    node.gateways.parts.local.clock.shown(at)
+pub(super) fn shown(node: &MemberContext, at: UnixMillis) -> u64 {
+    node.clock.shown(at)
 }
 
-fn has_format(node: &RunningMember) -> bool {
+fn has_format(node: &MemberContext) -> bool {
     node.replica.read(State::format_version) >= FormatVersion::SECOND
 }
 
-fn can_commit(node: &RunningMember) -> bool {
+fn can_commit(node: &MemberContext) -> bool {
     has_format(node) && !node.health.has_failed() && node.coordinator.quorum.lost_for().is_none()
 }
 
 /// Explains a restricted session or code.
-fn restriction(node: &RunningMember) -> String {
+fn restriction(node: &MemberContext) -> String {
     let why = match has_format(node) {
         true => "the cluster could not record it; sign in anew when this member has a majority",
         false => "the cluster records no sessions until `evergate ctl upgrade --finalize`",
@@ -124,13 +124,13 @@ fn command(order: ConsoleSessionCommand) -> Command {
 
 /// Commits an order if that is possible soon, and returns whether it is known to be committed.
 pub(super) async fn try_commit(
-    node: &RunningMember,
+    node: &MemberContext,
     order: ConsoleSessionCommand,
 ) -> Result<bool, AdminError> {
     if !can_commit(node) {
         return Ok(false);
     }
-    let proposed = node.gateways.parts.log.propose(command(order));
+    let proposed = node.log.propose(command(order));
     match tokio::time::timeout(SIGN_IN_TIMEOUT, proposed).await {
         Ok(Ok(Outcome::Refused(why))) => Err(refused(&why)),
         Ok(Ok(_)) => Ok(true),
@@ -139,7 +139,7 @@ pub(super) async fn try_commit(
 }
 
 /// Has a session or code removed when the majority returns.
-fn end_later(node: &RunningMember, digest: Digest) -> Result<(), AdminError> {
+fn end_later(node: &MemberContext, digest: Digest) -> Result<(), AdminError> {
     let end = command(ConsoleSessionCommand::End(digest));
     let proposed = node.replica.propose_lazy(vec![end]);
     proposed.map_err(|error| AdminError::Unavailable(error.to_string()))
@@ -147,13 +147,13 @@ fn end_later(node: &RunningMember, digest: Digest) -> Result<(), AdminError> {
 
 /// Gives a session or code a new secret and lifetime, and returns the secret.
 pub(super) fn issue(session: &mut ConsoleSession, now: UnixMillis, lifetime: Duration) -> String {
-    let secret = tokens::new_secret(match session.kind {
+    let secret = secrets::new_secret(match session.kind {
         ConsoleSessionKind::Code => CODE_PREFIX,
         ConsoleSessionKind::Person | ConsoleSessionKind::Token => SESSION_PREFIX,
     });
     let until = now + lifetime;
     session.created = now;
-    session.token.digest = tokens::digest_of(&secret);
+    session.token.digest = secrets::digest_of(&secret);
     session.token.until = session.credential_until.map_or(until, |end| end.min(until));
     secret
 }
@@ -167,7 +167,7 @@ fn issue_restricted(session: &mut ConsoleSession, now: UnixMillis, lifetime: Dur
 
 /// A session or code that depends on a caller's credential, and has yet to be issued.
 fn derived(
-    node: &RunningMember,
+    node: &MemberContext,
     from: &Caller,
     (kind, name, role): (ConsoleSessionKind, &str, ApiRole),
 ) -> ConsoleSession {
@@ -324,7 +324,7 @@ impl Access {
         mut call: Call,
         credential: &str,
     ) -> Result<SignInResponse, AdminError> {
-        let digest = tokens::digest_of(credential.trim());
+        let digest = secrets::digest_of(credential.trim());
         let started = self.start_session(digest).await;
         if let (Err(error), Some(from)) = (&started, call.from) {
             self.log_refusal(from, &format_args!("sign-in: {error}"));
@@ -459,7 +459,7 @@ impl Access {
         self.order_restricted(&order)?;
         let now = now(node);
         if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
-            tokens::commit(node, command(order)).await?;
+            evergate_api::commit(node, command(order)).await?;
         }
         Ok(RevokeSessionsResponse {
             count: count.try_into().unwrap_or(u32::MAX),
@@ -491,7 +491,7 @@ mod tests {
         let mut new = session(ConsoleSessionKind::Person);
         let secret = issue(&mut new, NOW, SESSION_LIFETIME);
         assert!(secret.starts_with(SESSION_PREFIX));
-        assert_eq!(new.token.digest, tokens::digest_of(&secret));
+        assert_eq!(new.token.digest, secrets::digest_of(&secret));
         assert_eq!(new.token.until, NOW + SESSION_LIFETIME);
         new.credential_until = Some(UnixMillis(2000));
         issue(&mut new, NOW, SESSION_LIFETIME);
@@ -508,7 +508,7 @@ mod tests {
         let order = ConsoleSessionCommand::Add { new, source };
         committed.apply(&order, NOW).unwrap();
         let mut new = session(ConsoleSessionKind::Person);
-        let digest = tokens::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));
+        let digest = secrets::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));
         assert_eq!(new.token.role, ApiRole::Reader);
         assert_eq!(new.token.until, NOW + RESTRICTED_LIFETIME);
         restricted.spend(code, new.clone(), NOW).unwrap();

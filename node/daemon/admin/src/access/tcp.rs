@@ -2,7 +2,7 @@
 //! to a few slots and a few seconds.
 
 use super::{Access, ApiStream, ApiTls, connection::ApiClient};
-use crate::AdminError;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_interconnect::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;

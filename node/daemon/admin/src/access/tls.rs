@@ -4,9 +4,10 @@ use super::{
     Caller,
     revocations::{self, CrlFile, crls},
 };
-use crate::{AdminError, certificates, error::clipped};
+use crate::certificates;
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use evergate_api::{AdminError, error::clipped};
 use evergate_catalog::log;
 use evergate_config::AdminConfig;
 use evergate_gateway::clock::calendar;
@@ -16,7 +17,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
 };
 use evergate_interconnect::tls::{is_arbiters, key_digest, names};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_state::ApiRole;
 use rustls::{
     RootCertStore, ServerConfig,
@@ -151,14 +152,14 @@ impl ApiTls {
     }
 
     /// Replicates the revocations that the other members do not have yet.
-    pub(crate) fn share_revocations(&self, node: &RunningMember) {
+    pub(crate) fn share_revocations(&self, node: &MemberContext) {
         for file in &self.crls {
             file.share(node);
         }
     }
 
     /// The reasons why a revocation might not count.
-    pub(crate) fn failures(&self, node: &RunningMember) -> Vec<String> {
+    pub(crate) fn failures(&self, node: &MemberContext) -> Vec<String> {
         let none = self.crls.is_empty().then(|| {
             "the member's API has no CRL, so it cannot learn that a caller's certificate is \
              revoked: set crl in [cluster] or [admin]"
@@ -172,7 +173,7 @@ impl ApiTls {
     }
 
     /// Reloads the files whenever they change, and logs each error once. Never returns.
-    pub(crate) async fn follow(self: Arc<Self>, node: Arc<RunningMember>) {
+    pub(crate) async fn follow(self: Arc<Self>, node: Arc<MemberContext>) {
         let mut said = None;
         loop {
             self.share_revocations(&node);
@@ -192,7 +193,7 @@ impl ApiTls {
     /// possession of the key.
     pub(super) fn caller(
         &self,
-        node: &RunningMember,
+        node: &MemberContext,
         chain: &[Vec<u8>],
     ) -> Result<Caller, AdminError> {
         let missing = "a client certificate or a bearer token is needed";

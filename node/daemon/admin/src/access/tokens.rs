@@ -1,15 +1,17 @@
 //! Bearer tokens (RFC 6750 §2.1). The replicated state has their digests.
 
-use super::{ApiTls, Caller, random, role_from_proto, role_to_proto};
-use crate::AdminError;
-use aws_lc_rs::digest::{SHA256, digest};
+use super::{ApiTls, Caller, role_from_proto, role_to_proto};
+use evergate_api::{
+    AdminError, commit,
+    secrets::{Digest, digest_of, new_secret},
+};
 use evergate_interconnect::tls::is_certifiable_name;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::{
     CreateTokenRequest, CreateTokenResponse, ListTokensResponse, RevokeTokenRequest,
     RevokeTokenResponse, Token,
 };
-use evergate_state::{ApiRole, ApiToken, Command, Outcome, Refusal};
+use evergate_state::{ApiRole, ApiToken, Command};
 use std::time::Duration;
 use tonic::codegen::http::HeaderValue;
 
@@ -21,24 +23,6 @@ const DAY: u64 = 86_400;
 /// Lifetime of a token in days, unless the request names one, and the maximum lifetime.
 const DEFAULT_DAYS: u64 = 30;
 const MAX_DAYS: u64 = 366;
-
-/// Time that a change of tokens or users waits for the majority.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// SHA-256 of a token. A token has 256 random bits, so it needs neither salt nor a slow hash.
-pub(super) type Digest = [u8; 32];
-
-/// A new token, code or session token.
-pub(crate) fn new_secret(prefix: &str) -> String {
-    let random = base16ct::lower::encode_string(&random::<32>());
-    format!("{prefix}{random}")
-}
-
-pub(crate) fn digest_of(token: &str) -> Digest {
-    let mut bytes = Digest::default();
-    bytes.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
-    bytes
-}
 
 /// The digest of the token in an authorization header.
 pub(super) fn in_header(header: &HeaderValue) -> Result<Digest, AdminError> {
@@ -54,7 +38,7 @@ pub(super) fn in_header(header: &HeaderValue) -> Result<Digest, AdminError> {
 
 /// The caller that a token stands for.
 pub(super) fn bearer(
-    node: &RunningMember,
+    node: &MemberContext,
     tls: Option<&ApiTls>,
     digest: &Digest,
 ) -> Result<Caller, AdminError> {
@@ -70,7 +54,7 @@ pub(super) fn bearer(
     Ok(Caller {
         name,
         role: token.role,
-        expires_at_ms: Some(node.gateways.parts.local.clock.shown(token.until)),
+        expires_at_ms: Some(node.clock.shown(token.until)),
         chain: token.chain,
         token: Some(token.digest),
         session: None,
@@ -80,7 +64,7 @@ pub(super) fn bearer(
 /// The reason why a token is not valid. A token that was created with a certificate is valid only
 /// while that certificate could create it again.
 pub(super) fn refusal(
-    node: &RunningMember,
+    node: &MemberContext,
     tls: Option<&ApiTls>,
     token: &ApiToken,
 ) -> Option<String> {
@@ -91,7 +75,7 @@ pub(super) fn refusal(
             "is not accepted, because {name} has left its cluster: use another member"
         ));
     }
-    if token.until <= node.gateways.parts.local.clock.now() {
+    if token.until <= node.clock.now() {
         return Some("has expired".into());
     }
     if token.chain.is_empty() {
@@ -107,7 +91,7 @@ pub(super) fn refusal(
 }
 
 pub(crate) async fn create(
-    node: &RunningMember,
+    node: &MemberContext,
     request: CreateTokenRequest,
     creator: Caller,
 ) -> Result<CreateTokenResponse, AdminError> {
@@ -127,7 +111,7 @@ pub(crate) async fn create(
             ));
         }
     };
-    let clock = &node.gateways.parts.local.clock;
+    let clock = &node.clock;
     let mut until = clock.now() + Duration::from_secs(seconds);
     if let Some(end) = creator.credential_until(node) {
         until = until.min(end);
@@ -143,7 +127,7 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn revoke(
-    node: &RunningMember,
+    node: &MemberContext,
     request: RevokeTokenRequest,
 ) -> Result<RevokeTokenResponse, AdminError> {
     if !is_certifiable_name(&request.name) {
@@ -153,36 +137,17 @@ pub(crate) async fn revoke(
     Ok(RevokeTokenResponse {})
 }
 
-pub(crate) fn list(node: &RunningMember, tls: Option<&ApiTls>) -> ListTokensResponse {
+pub(crate) fn list(node: &MemberContext, tls: Option<&ApiTls>) -> ListTokensResponse {
     let owned = |(name, token): (&str, &ApiToken)| (name.to_owned(), token.clone());
     let all: Vec<_> = node.replica.read(|s| s.api_tokens().map(owned).collect());
     let tokens = all.into_iter().map(|(name, token)| Token {
         name,
         role: role_to_proto(token.role).into(),
-        expires_at_ms: node.gateways.parts.local.clock.shown(token.until),
+        expires_at_ms: node.clock.shown(token.until),
         refusal: refusal(node, tls, &token),
         creator: token.creator,
     });
     ListTokensResponse {
         tokens: tokens.collect(),
-    }
-}
-
-/// Commits a command, and waits for the majority.
-pub(crate) async fn commit(node: &RunningMember, command: Command) -> Result<(), AdminError> {
-    let proposed = node.gateways.parts.log.propose(command);
-    match tokio::time::timeout(COMMIT_TIMEOUT, proposed).await {
-        Ok(Ok(Outcome::Refused(
-            why @ (Refusal::UnknownApiToken(_) | Refusal::UnknownCertificate(_)),
-        ))) => Err(AdminError::NotFound(why.to_string())),
-        Ok(Ok(Outcome::Refused(why @ Refusal::StaleUser(_)))) => {
-            Err(AdminError::Superseded(why.to_string()))
-        }
-        Ok(Ok(Outcome::Refused(why))) => Err(AdminError::Refused(why.to_string())),
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(failed)) => Err(AdminError::Unavailable(failed.to_string())),
-        Err(_) => Err(AdminError::TimedOut(
-            "no quorum: the change takes effect if the quorum returns".into(),
-        )),
     }
 }

@@ -2,12 +2,13 @@
 
 mod pcapng;
 
-use crate::{AdminError, lookup};
+use crate::lookup;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
 use evergate_ike::record::{ChildRecord, Phase, Record};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
@@ -57,7 +58,7 @@ type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
 /// Finds the SAs that a request names. Also returns its target, and a description for the log.
 fn resolve(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &CaptureRequest,
 ) -> Result<(CaptureScope, Target, String), AdminError> {
     let target = request
@@ -78,7 +79,7 @@ fn resolve(
 
 /// The gateway of the SA that a request names.
 pub(crate) fn gateway(
-    node: &RunningMember,
+    node: &MemberContext,
     request: &CaptureRequest,
 ) -> Result<GatewayId, AdminError> {
     resolve(node, request).map(|(scope, ..)| scope.gateway)
@@ -89,7 +90,7 @@ pub(crate) fn gateway(
 /// # Errors
 /// As `Capture` in admin.proto.
 pub(crate) fn begin(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: &CaptureRequest,
 ) -> Result<CaptureStream, AdminError> {
     let (scope, target, subject) = resolve(node, request)?;
@@ -208,7 +209,7 @@ struct PreviousScope {
 
 /// Finds the SAs to capture, starting from the previous ones. Returns `None` if none is left.
 fn find_scope(
-    node: &RunningMember,
+    node: &MemberContext,
     target: Target,
     before: &PreviousScope,
 ) -> Option<CaptureScope> {
@@ -281,7 +282,7 @@ impl ExportedKeys {
 
 /// A running capture.
 struct CaptureTask {
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     target: Target,
     before: PreviousScope,
     writer: pcapng::PcapngWriter,

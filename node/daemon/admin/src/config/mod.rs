@@ -6,20 +6,26 @@ mod sites;
 pub(crate) mod trial;
 
 use crate::{
-    AdminError, HostEnvironment,
-    access::Call,
-    audit::{self, Audited},
-    error::{DOMAIN, clipped},
+    HostEnvironment,
+    access::{
+        Call,
+        audit::{self, Audited},
+    },
     losses,
+};
+use evergate_api::{
+    AdminError,
+    error::{DOMAIN, clipped},
 };
 use evergate_config::{
     IncludedFile, NamedFiles, PresentTables, Problem, Severity, Sources, changes, edit::FieldError,
     review,
 };
 use evergate_gateway::clock::calendar;
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::Policy;
 use evergate_member::{
-    policy::{self, ApplyError, ApplyOptions},
+    policy::{self, ApplyOptions},
     reach,
     running::RunningMember,
 };
@@ -28,7 +34,7 @@ use evergate_proto::admin::{
     DiffRevisionsResponse, ListRevisionsResponse, NamedFile, PolicyChange, RollBackConfigRequest,
     SettingChange,
 };
-use evergate_state::{Refusal, Revision, State};
+use evergate_state::{Revision, State};
 use std::{collections::HashMap, fmt::Display, path::PathBuf, sync::Arc};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -119,10 +125,10 @@ impl PolicyCall<'_> {
             main: request.toml,
             included: included.collect(),
         };
-        let (version, present) = versioned(self.node);
+        let (version, present) = self.node.versioned_policy();
         let base = Arc::clone(&present);
         let parse = move || evergate_config::parse_sent(&sources, &directory, &files, &base);
-        let mut config = crate::blocking(parse).await?.map_err(|problems| {
+        let mut config = evergate_api::blocking(parse).await?.map_err(|problems| {
             let is_local = self.call.from.is_none();
             let error = DocumentError::Invalid { problems, is_local };
             // The problems may quote a secret, so the error's text leaves them out.
@@ -162,13 +168,13 @@ impl PolicyCall<'_> {
         whole: &Policy,
         terms: ApplyOptions,
     ) -> Result<Vec<String>, AdminError> {
-        let of_users = |state: &State| crate::users::review_policy(state, whole);
+        let of_users = |state: &State| evergate_people::users::review_policy(state, whole);
         let mut warnings = refuse_new_paths(given, &self.node.policy())
             .and_then(|()| refuse_unknown_pools(given, whole))
             .and_then(|()| self.node.replica.read(of_users))
             .inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
         if let Some(here) = self.here {
-            let members = reach::known_members(&self.node.coordinator.cluster);
+            let members = reach::known_members(self.node.replica.cluster());
             let said = here.reached_otherwise(whole, &members).into_iter();
             warnings.extend(said.map(|text| format!("warning: {text}")));
             let gets_hooks = whole.has_hooks() && !self.node.policy().has_hooks();
@@ -196,7 +202,7 @@ impl PolicyCall<'_> {
         let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
         let earlier = crate::pki::brought_up_to_date(self.node, earlier).await?;
         // An earlier version was valid once, so only the warnings count.
-        let of_users = |state: &State| crate::users::review_policy(state, &earlier);
+        let of_users = |state: &State| evergate_people::users::review_policy(state, &earlier);
         let warnings = self.node.replica.read(of_users).unwrap_or_default();
         self.change((&PresentTables::all(), &earlier), terms, warnings)
             .await
@@ -218,7 +224,7 @@ impl PolicyCall<'_> {
         };
         let mut applied = policy::apply(&node.gateways, given, dry_run, author)
             .await
-            .map_err(refusal);
+            .map_err(AdminError::from);
         let is_unchanged = applied.as_ref().is_ok_and(|dry| dry.changes.is_empty());
         if !is_unchanged && terms.confirm_within.is_none() && trial::deadline_ms(node).is_some() {
             warnings.push("warning: this change also confirms the one before it".to_owned());
@@ -226,13 +232,13 @@ impl PolicyCall<'_> {
         // The SAs are read first: those that lose their access are gone soon after the change.
         let sas = match is_unchanged || applied.is_err() {
             true => Vec::new(),
-            false => crate::walk::all_sas(node).await,
+            false => evergate_api::walk::all_sas(node).await,
         };
         if !terms.dry_run && !is_unchanged {
             let audited = Audited::begin(node, &self.call, &self.arguments).await?;
             applied = policy::apply(&node.gateways, given, terms, author)
                 .await
-                .map_err(refusal);
+                .map_err(AdminError::from);
             match &applied {
                 Ok(policy::Applied { version, changes }) => {
                     let done = format!("version {version}: {}", changes::describe(changes));
@@ -286,20 +292,6 @@ fn refuse_new_paths(given: &Policy, present: &Policy) -> Result<(), AdminError> 
     }
 }
 
-pub(crate) fn refusal(error: ApplyError) -> AdminError {
-    match error {
-        ApplyError::Refused(Refusal::StalePolicy { .. }) => {
-            AdminError::Superseded(error.to_string())
-        }
-        ApplyError::Refused(_)
-        | ApplyError::InUse(_)
-        | ApplyError::NoInterface { .. }
-        | ApplyError::NoRelay { .. }
-        | ApplyError::NotYet { .. } => AdminError::Refused(error.to_string()),
-        ApplyError::Log(failed) => AdminError::Unavailable(failed),
-    }
-}
-
 /// The status for a document with errors: a line and a field violation for each problem. If there
 /// are too many for that, a local caller gets all lines, and any other the first errors.
 fn invalid(mut problems: Vec<Problem>, is_local: bool) -> Status {
@@ -350,14 +342,8 @@ fn invalid_fields(errors: &[FieldError]) -> Status {
     Status::with_error_details(Code::InvalidArgument, message.trim_end(), details)
 }
 
-/// The policy that is in force, with its version.
-pub(crate) fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
-    node.replica
-        .read(|state| (state.policy_version(), Arc::clone(state.policy())))
-}
-
 /// The versions that were applied and are kept, newest first.
-fn applied(node: &RunningMember) -> Vec<Revision> {
+fn applied(node: &MemberHandle) -> Vec<Revision> {
     let all = |state: &State| {
         state
             .revisions()
@@ -368,7 +354,7 @@ fn applied(node: &RunningMember) -> Vec<Revision> {
     node.replica.read(all)
 }
 
-fn kept(node: &RunningMember, version: u64) -> Result<Arc<Policy>, AdminError> {
+fn kept(node: &MemberHandle, version: u64) -> Result<Arc<Policy>, AdminError> {
     let found = applied(node).into_iter().find(|r| r.version == version);
     let unknown = || {
         AdminError::NotFound(format!(
@@ -378,7 +364,7 @@ fn kept(node: &RunningMember, version: u64) -> Result<Arc<Policy>, AdminError> {
     found.map(|revision| revision.policy).ok_or_else(unknown)
 }
 
-pub(crate) fn revisions(node: &RunningMember) -> ListRevisionsResponse {
+pub(crate) fn revisions(node: &MemberHandle) -> ListRevisionsResponse {
     let all = applied(node);
     let revisions = all.iter().enumerate().map(|(at, revision)| {
         let changes = all
@@ -400,7 +386,7 @@ pub(crate) fn revisions(node: &RunningMember) -> ListRevisionsResponse {
 }
 
 pub(crate) fn diff(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: &DiffRevisionsRequest,
 ) -> Result<DiffRevisionsResponse, AdminError> {
     let from = kept(node, request.from)?;

@@ -1,15 +1,16 @@
 //! Resources: single entries of the policy, which are read and changed as a file has them.
 
-use super::{DocumentError, PolicyCall, kept, named_files, options, versioned};
-use crate::{AdminError, blocking, search::Search, walk};
+use super::{DocumentError, PolicyCall, kept, named_files, options};
+use evergate_api::{AdminError, blocking, search::Search, walk};
 use evergate_config::{
     PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
     schema::Defaults,
 };
 use evergate_gateway::clock::calendar;
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::{Policy, user_name};
-use evergate_member::{policy::ApplyOptions, running::RunningMember};
+use evergate_member::policy::ApplyOptions;
 use evergate_proto::admin::{
     ApplyConfigResponse, ChangeOptions, CreateResourceRequest, DeleteResourceRequest,
     GetResourceRequest, ListResourcesRequest, NamedFile, Resource, ResourceView, Settings,
@@ -38,14 +39,14 @@ fn canonical(table: PolicyTable, name: String) -> String {
 
 /// Resources of some tables. `select` gets the names in a table, and returns the wanted positions.
 async fn read(
-    node: &RunningMember,
+    node: &MemberHandle,
     tables: Vec<PolicyTable>,
     select: impl Fn(&[&str]) -> Result<Vec<usize>, AdminError> + Send + 'static,
     view: ResourceView,
 ) -> Result<Vec<Resource>, AdminError> {
     let (version, policy) = match view.version {
         Some(version) => (version, kept(node, version)?),
-        None => versioned(node),
+        None => node.versioned_policy(),
     };
     let defaults = if view.defaults {
         Defaults::Included
@@ -78,7 +79,7 @@ async fn read(
 }
 
 pub(crate) async fn list(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: ListResourcesRequest,
 ) -> Result<Vec<Resource>, AdminError> {
     let tables = match &request.kind[..] {
@@ -100,7 +101,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn get(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: GetResourceRequest,
 ) -> Result<Resource, AdminError> {
     let table = table_of(&request.kind)?;
@@ -246,7 +247,7 @@ impl PolicyCall<'_> {
         });
         let mut retries = 1..MAX_EDIT_ATTEMPTS;
         loop {
-            let (version, present) = versioned(self.node);
+            let (version, present) = self.node.versioned_policy();
             let edited = self
                 .edited(&edit, given.expected_version, (version, present))
                 .await;

@@ -3,11 +3,11 @@
 //! The deadline is replicated and every member watches it, so the rollback does not depend on the
 //! member that applied the policy.
 
-use crate::{AdminError, access::tokens::commit};
+use evergate_api::{AdminError, commit};
 use evergate_catalog::log;
-use evergate_member::running::RunningMember;
+use evergate_handle::MemberHandle;
 use evergate_proto::admin::{ConfirmConfigRequest, ConfirmConfigResponse};
-use evergate_state::{Command, Outcome, Refusal, Revision, State};
+use evergate_state::{Command, Outcome, Refusal, Revision, State, Topic};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -30,15 +30,15 @@ pub(super) fn time_limit(seconds: u32) -> Result<Option<Duration>, AdminError> {
 }
 
 /// The time by which the policy in force must be confirmed, by this host's system clock.
-pub(crate) fn deadline_ms(node: &RunningMember) -> Option<u64> {
+pub(crate) fn deadline_ms(node: &MemberHandle) -> Option<u64> {
     let deadline = node
         .replica
         .read(|state| Some(state.policy_trial()?.deadline));
-    Some(node.gateways.parts.local.clock.shown(deadline?))
+    Some(node.clock.shown(deadline?))
 }
 
 pub(crate) async fn confirm(
-    node: &RunningMember,
+    node: &MemberHandle,
     request: ConfirmConfigRequest,
 ) -> Result<ConfirmConfigResponse, AdminError> {
     let current = node.replica.read(State::policy_version);
@@ -61,9 +61,9 @@ pub(crate) async fn confirm(
 }
 
 /// Rolls back each version whose deadline passes. Ends with the log.
-pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
-    let parts = &node.gateways.parts;
-    let mut applied = node.replica.applied();
+pub(crate) async fn enforce_deadlines(node: Arc<MemberHandle>) {
+    let mut applied = node.replica.follow(Topic::Cluster);
+    let mut entries = node.replica.follow(Topic::Entries);
     // A rollback that the state has refused would be refused again.
     let mut given_up = None;
     loop {
@@ -72,9 +72,9 @@ pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
             .replica
             .read(trial)
             .filter(|(version, _)| given_up != Some(*version));
-        let left = trial.map(|(_, deadline)| deadline.since(parts.local.clock.now()));
+        let left = trial.map(|(_, deadline)| deadline.since(node.clock.now()));
         if let (Some((version, _)), Some(Duration::ZERO)) = (trial, left) {
-            match parts.log.propose(Command::RevertPolicy(version)).await {
+            match node.log.propose(Command::RevertPolicy(version)).await {
                 // Another member rolled back first, or the version was confirmed.
                 Ok(Outcome::Refused(Refusal::NoPolicyTrial(_))) => {}
                 Ok(Outcome::Refused(refusal)) => {
@@ -90,12 +90,13 @@ pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
                     version,
                     "version {version} of the policy was not confirmed in time, and is rolled back"
                 ),
-                // The next entry shows that there is a majority again.
+                // The log has failed.
                 Err(_) => {}
             }
         }
         let changed = match left.filter(|left| !left.is_zero()) {
-            Some(left) => timeout(left, applied.changed()).await.unwrap_or(Ok(())),
+            // Any entry may set the clock forward.
+            Some(left) => timeout(left, entries.changed()).await.unwrap_or(Ok(())),
             None => applied.changed().await,
         };
         if changed.is_err() {

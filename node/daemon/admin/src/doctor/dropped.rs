@@ -3,7 +3,7 @@
 use super::Doctor;
 use crate::history::SAMPLING_PERIOD;
 use evergate_dataplane::Drops;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::Severity;
 use evergate_sync::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
@@ -64,7 +64,7 @@ fn counts(drops: &Drops) -> DropCounts {
 }
 
 /// Samples the counters of dropped and relayed packets, and the history, until cancelled.
-pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<RunningMember>) {
+pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<MemberContext>) {
     let mut period = interval(SAMPLING_PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -17,13 +17,18 @@ pub(crate) use dropped::{Dropped, remember};
 pub(crate) use relayed::Relayed;
 pub(crate) use waiting::diagnose_start;
 
-use crate::subject::{Subject, severity};
-use crate::{AdminError, HostEnvironment, observed::ClusterView, upgrade::Upgrade};
+use crate::{
+    HostEnvironment,
+    observed::ClusterView,
+    subject::{Subject, severity},
+    upgrade::Upgrade,
+};
+use evergate_api::AdminError;
 use evergate_cluster::raft::MemberStatus;
-use evergate_config::inherited::InheritedSettings;
-use evergate_config::review;
+use evergate_config::{inherited::InheritedSettings, review};
 use evergate_gateway::clock::calendar;
 use evergate_member::{
+    cluster::MemberContext,
     running::RunningMember,
     waiting::{PortState, port_state},
 };
@@ -92,7 +97,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
     Examination {
         unix_ms: unix_ms(node),
         leader: leader.map(|l| l.name).unwrap_or_default(),
-        applied: *node.replica.applied().borrow(),
+        applied: node.replica.applied(),
         lease_ms: millis(lease),
         remaining_ms: remaining.map(millis),
         own_lease_limit_ms: node.coordinator.own_lease_limit().map(millis),
@@ -208,7 +213,7 @@ fn observed(view: &ClusterView) -> Vec<Finding> {
 
 /// Combines the members' reports with what this member knows of the cluster.
 fn cluster_facts(
-    node: &RunningMember,
+    node: &MemberContext,
     members: &[MemberStatus],
     seen: BTreeMap<String, MemberReport>,
 ) -> ClusterFacts {
@@ -228,7 +233,7 @@ fn cluster_facts(
 }
 
 /// An arbiter answers no diagnosis call, so it has a report only if no path to it answers.
-fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, MemberReport)> {
+fn silent_arbiters(node: &MemberContext) -> impl Iterator<Item = (String, MemberReport)> {
     let cluster = node.replica.cluster();
     let paths = cluster.paths();
     let is_silent = move |name: &String| {
@@ -312,12 +317,12 @@ fn cut_off(node: &RunningMember, doctor: &Doctor) -> Vec<String> {
 }
 
 /// Whether this member's Raft has ended, and with it the connections to the other members.
-fn is_detached(node: &RunningMember) -> bool {
+fn is_detached(node: &MemberContext) -> bool {
     node.replica.failed().borrow().is_some()
 }
 
 /// Returns the reason this member stopped serving.
-fn failure(node: &RunningMember) -> String {
+fn failure(node: &MemberContext) -> String {
     let log = node.replica.failed().borrow().clone();
     match log {
         Some(reason) => reason.to_string(),
@@ -356,8 +361,8 @@ fn space(state_dir: &Path) -> (u64, u64) {
     (disk.blocks_available() * block, disk.blocks() * block)
 }
 
-fn unix_ms(node: &RunningMember) -> u64 {
-    node.gateways.parts.local.clock.calendar().0
+fn unix_ms(node: &MemberContext) -> u64 {
+    node.clock.calendar().0
 }
 
 fn millis(duration: Duration) -> u64 {

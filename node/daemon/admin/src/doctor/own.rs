@@ -5,8 +5,8 @@ use super::Doctor;
 use crate::{
     host,
     subject::{Subject, severity},
-    walk,
 };
+use evergate_api::walk;
 use evergate_config::review::age;
 use evergate_gateway::clock::calendar;
 use evergate_ike::{

@@ -3,7 +3,7 @@
 
 use crate::subject::Subject;
 use evergate_cluster::raft::{CopyKind, MemberStatus};
-use evergate_member::{progress::Progress, running::RunningMember};
+use evergate_member::{cluster::MemberContext, progress::Progress};
 use evergate_ownership::paths::PathStatus;
 use evergate_proto::admin::Severity;
 use evergate_state::Command;
@@ -33,7 +33,7 @@ const STARVED: Duration = Duration::from_millis(500);
 type Found = Vec<(Subject, Severity, String)>;
 
 /// Makes a test commit, unless the member knows that there is no majority.
-pub(super) async fn test_commit(node: &RunningMember) -> Found {
+pub(super) async fn test_commit(node: &MemberContext) -> Found {
     if node.coordinator.quorum.lost_for().is_some() || node.health.has_failed() {
         return Vec::new();
     }
@@ -48,7 +48,7 @@ pub(super) async fn test_commit(node: &RunningMember) -> Found {
 }
 
 /// Reports the cluster's dependence on one network.
-pub(super) fn single_path(node: &RunningMember) -> Found {
+pub(super) fn single_path(node: &MemberContext) -> Found {
     let paths = node.replica.cluster().paths();
     let is_single = !paths.is_empty() && paths.values().all(|paths| paths.len() == 1);
     let text = "there is one path between members: the failure of its network would lose the \
@@ -57,14 +57,14 @@ pub(super) fn single_path(node: &RunningMember) -> Found {
 }
 
 /// Returns the members that this one reaches on more than one path.
-pub(super) fn on_two_paths(node: &RunningMember) -> BTreeSet<String> {
+pub(super) fn on_two_paths(node: &MemberContext) -> BTreeSet<String> {
     let mut all = node.replica.cluster().paths();
     all.retain(|_, paths| paths.iter().filter(|path| !is_down(path)).count() > 1);
     all.into_keys().collect()
 }
 
 /// Returns findings from this member's own measurements.
-pub(super) fn own(node: &RunningMember) -> Found {
+pub(super) fn own(node: &MemberContext) -> Found {
     let cluster = node.replica.cluster();
     let mut found = disk(cluster.measured().usual_write);
     found.extend(workers(node.coordinator.uplinks.progress()));

@@ -6,14 +6,14 @@ use crate::{
     pki, pools,
     subject::Subject,
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_oidc::Providers;
 use evergate_proto::admin::Pool;
 use evergate_state::State;
 
 /// Returns the subject and text of each finding.
 pub(super) async fn failures(
-    node: &RunningMember,
+    node: &MemberContext,
     providers: &Providers,
 ) -> Vec<(Subject, String)> {
     let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));

@@ -7,8 +7,8 @@ mod tests;
 pub(super) use redundancy::single_points_of_failure;
 
 use super::own::truncated;
-use crate::AdminError;
 use crate::subject::Subject;
+use evergate_api::AdminError;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::review::age;
 use evergate_member::cluster::ADVICE;

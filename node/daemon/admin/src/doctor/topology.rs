@@ -6,8 +6,9 @@ use super::{
     rules::{self, MemberReport},
     silent_arbiters, unix_ms,
 };
-use crate::{AdminError, forward, history::micros, subject::Subject};
-use evergate_member::running::RunningMember;
+use crate::{forward, history::micros, subject::Subject};
+use evergate_api::AdminError;
+use evergate_member::cluster::MemberContext;
 use evergate_proto::{
     admin::{GetTopologyResponse, MemberPath, Severity, SinglePointOfFailure},
     forward::{
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
 /// Returns the topology, as far as the members that answer know it.
-pub(crate) async fn get(node: &RunningMember) -> GetTopologyResponse {
+pub(crate) async fn get(node: &MemberContext) -> GetTopologyResponse {
     let members = node.replica.cluster().members();
     let serving = members.iter().filter(|m| !m.is_arbiter());
     let names: BTreeSet<&str> = serving.map(|m| m.name.as_str()).collect();
@@ -55,7 +56,7 @@ pub(crate) async fn get(node: &RunningMember) -> GetTopologyResponse {
 }
 
 /// Returns this member's paths and faults.
-pub(crate) fn survey(node: &RunningMember) -> Survey {
+pub(crate) fn survey(node: &MemberContext) -> Survey {
     let mut paths = Vec::new();
     for (to, all) in node.replica.cluster().paths() {
         paths.extend(all.iter().map(|path| MemberPath {
@@ -77,7 +78,7 @@ pub(crate) fn survey(node: &RunningMember) -> Survey {
     }
 }
 
-async fn ask(node: &RunningMember, member: &str) -> Option<Survey> {
+async fn ask(node: &MemberContext, member: &str) -> Option<Survey> {
     if member == node.name {
         return Some(survey(node));
     }

@@ -20,7 +20,7 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
     let text = format!("the member has not started and serves nothing: it is {why}");
     let mut findings = vec![subject.finding(Severity::Error, text)];
     findings.extend(
-        crate::blocking(move || local(&config))
+        evergate_api::blocking(move || local(&config))
             .await
             .unwrap_or_default(),
     );

@@ -5,13 +5,12 @@
 //! forgets an alert. Neither the list nor the webhook waits for that commit.
 
 use super::condition::Found;
-use crate::{
-    acme, certificates, doctor::Doctor, error::clipped, forward, observed::ClusterView, pools,
-};
+use crate::{certificates, doctor::Doctor, forward, observed::ClusterView, pools};
+use evergate_api::error::clipped;
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
 use evergate_host::until_tick;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use evergate_monitor::{AlertKind, Monitor, PERIOD};
 use evergate_oidc::{CHECKS_FAILING, Providers};
@@ -26,7 +25,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// Checks forever while this member leads or has no majority, and publishes the result. An alert is
 /// raised when two checks in a row find it, and cleared when two do not.
 pub(crate) async fn keep(
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     doctor: Arc<Doctor>,
     providers: Arc<Providers>,
     publisher: watch::Sender<Option<ListAlertsResponse>>,
@@ -77,7 +76,7 @@ pub(crate) async fn keep(
 }
 
 /// The alerts that are raised. The members' own are those of this moment.
-pub(crate) async fn list(node: &RunningMember, monitor: &Monitor) -> ListAlertsResponse {
+pub(crate) async fn list(node: &MemberContext, monitor: &Monitor) -> ListAlertsResponse {
     let view = ClusterView::gather(node, monitor).await;
     let found = live(node, &view);
     let mut all = node.replica.read(|state| state.alerts().to_vec());
@@ -93,7 +92,7 @@ pub(crate) async fn list(node: &RunningMember, monitor: &Monitor) -> ListAlertsR
     response(node, all, &view)
 }
 
-fn response(node: &RunningMember, alerts: Vec<Alert>, view: &ClusterView) -> ListAlertsResponse {
+fn response(node: &MemberContext, alerts: Vec<Alert>, view: &ClusterView) -> ListAlertsResponse {
     let alerts = alerts.into_iter().map(|alert| admin::Alert {
         name: alert.name,
         subject: alert.subject,
@@ -110,17 +109,17 @@ fn is_among(all: &[Alert], alert: &Alert) -> bool {
     all.iter().any(|other| other.is_same(alert))
 }
 
-fn alert(node: &RunningMember, (name, subject, text): (&str, String, String)) -> Alert {
+fn alert(node: &MemberContext, (name, subject, text): (&str, String, String)) -> Alert {
     Alert {
         name: name.to_owned(),
         subject: clipped(&subject),
         text: clipped(&text),
-        since: node.gateways.parts.local.clock.now(),
+        since: node.clock.now(),
     }
 }
 
 /// The alerts that need no leader.
-fn live(node: &RunningMember, view: &ClusterView) -> Vec<Alert> {
+fn live(node: &MemberContext, view: &ClusterView) -> Vec<Alert> {
     let observed = view
         .conditions()
         .filter_map(|condition| condition.alert.clone());
@@ -140,7 +139,7 @@ fn live(node: &RunningMember, view: &ClusterView) -> Vec<Alert> {
     all
 }
 
-fn report_portal(node: &RunningMember, doctor: &Doctor) {
+fn report_portal(node: &MemberContext, doctor: &Doctor) {
     let has_portal = node.gateways.parts.policy.load().access.portal.is_some();
     let is_down = has_portal && doctor.portal.is_unused() && !node.gateways.all().is_empty();
     let text = is_down.then(|| {
@@ -163,16 +162,16 @@ struct StateChecks {
 }
 
 impl StateChecks {
-    async fn run(&mut self, node: &RunningMember, providers: &Providers) -> Vec<Found> {
+    async fn run(&mut self, node: &MemberContext, providers: &Providers) -> Vec<Found> {
         let versions = node
             .replica
             .read(|s| (s.policy_version(), s.acme().issued()));
         if std::mem::replace(&mut self.versions, versions) != versions {
-            let (policy, orders) = acme::current(node);
-            let listed = crate::blocking(move || certificates::list(&policy, &orders)).await;
+            let (policy, orders) = node.policy_and_orders();
+            let listed = evergate_api::blocking(move || certificates::list(&policy, &orders)).await;
             self.certificates = listed.unwrap_or_default();
         }
-        let now = node.gateways.parts.local.clock.now();
+        let now = node.clock.now();
         let mut found = unreachable(node);
         found.extend(
             node.replica
@@ -192,7 +191,7 @@ impl StateChecks {
     }
 }
 
-fn unreachable(node: &RunningMember) -> Vec<Found> {
+fn unreachable(node: &MemberContext) -> Vec<Found> {
     let leads = node.coordinator.leads() && node.coordinator.quorum.lost_for().is_none();
     let others = node
         .replica

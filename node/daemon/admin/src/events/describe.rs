@@ -1,6 +1,6 @@
 //! Descriptions of an SA's events for operators.
 
-use crate::error::clipped;
+use evergate_api::error::clipped;
 use evergate_gateway::events::{SaEvent, reason_name};
 use evergate_ike::{record::CloseReason, sa::IkeEvent};
 use evergate_model::{SaId, UnixMillis};

@@ -1,7 +1,7 @@
 //! The events that a reader asks for.
 
 use super::{describe::successor, kinds};
-use crate::AdminError;
+use evergate_api::AdminError;
 use evergate_model::SaId;
 use evergate_proto::admin::WatchEventsRequest;
 use evergate_state::{Event, EventKind, PackedEvent};

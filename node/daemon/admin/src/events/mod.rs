@@ -10,11 +10,11 @@ mod radius;
 pub(crate) mod report;
 pub(crate) mod webhook;
 
-use crate::{AdminError, blocking, walk::PIECE};
-use evergate_member::running::RunningMember;
+use evergate_api::{AdminError, blocking, walk::PIECE};
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, WatchEventsRequest};
-use evergate_state::{Event, EventKind, EventSa, PackedEvent, State};
+use evergate_state::{Event, EventKind, EventSa, PackedEvent, State, Topic};
 use filter::Filter;
 use futures::{
     StreamExt, TryStreamExt,
@@ -34,7 +34,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const CATCH_UP: Duration = Duration::from_secs(2);
 
 /// An event as callers see it.
-pub(crate) fn to_proto(node: &RunningMember, number: u64, event: &Event) -> admin::Event {
+pub(crate) fn to_proto(node: &MemberContext, number: u64, event: &Event) -> admin::Event {
     let mut told = admin::Event {
         number,
         generation: node.replica.cluster().generation().number,
@@ -116,7 +116,7 @@ fn advance(
 
 /// A position among the events.
 struct Reader {
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     /// The last event that the reader has passed, or has named.
     after: Option<u64>,
     /// The event that it ends with, unless it follows.
@@ -131,7 +131,7 @@ impl Reader {
     async fn wait(&self) -> Result<(), AdminError> {
         let node = &self.node;
         let after = self.after.unwrap_or(0);
-        let mut applied = node.replica.applied();
+        let mut applied = node.replica.follow(Topic::Events);
         loop {
             sleep(PAUSE).await;
             applied.mark_unchanged();
@@ -198,7 +198,7 @@ impl Reader {
 
 /// The events that a request asks for.
 pub(crate) async fn watch(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: WatchEventsRequest,
 ) -> Result<BoxStream<'static, Result<admin::Event, AdminError>>, AdminError> {
     let filter = Filter::new(&request)?;

@@ -5,12 +5,12 @@
 //! the process dies.
 
 use super::describe::describe;
-use crate::error::clipped;
+use evergate_api::error::clipped;
 use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
 use evergate_host::until_tick;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::GatewayId;
-use evergate_state::{Command, Event, EventKind, EventSa};
+use evergate_state::{Command, Event, EventKind, EventSa, Topic};
 use futures::FutureExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
@@ -25,7 +25,7 @@ evergate_catalog::limits! {
 const MAX_BATCH: usize = 512;
 
 struct Reporter {
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     batch: Vec<Arc<Event>>,
     /// Events that could not be reported since the last report.
     lost: u64,
@@ -35,7 +35,7 @@ struct Reporter {
 }
 
 /// Subscribes at once, and returns the task that reports until the member stops.
-pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
+pub(crate) fn start(node: Arc<MemberContext>) -> impl Future<Output = ()> {
     let bus = &node.gateways.parts.events;
     let mut events = bus.subscribe();
     let mut notices = bus.notices();
@@ -59,7 +59,7 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
         let mut period = interval(REPORT_INTERVAL);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let node = Arc::clone(&reporter.node);
-        let mut applied = node.replica.applied();
+        let mut applied = node.replica.follow(Topic::Cluster);
         let mut served = node.gateways.served();
         let mut leader = node.replica.cluster().leader();
         // A holdover changes this value, but not the served gateways.
@@ -100,7 +100,7 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
 
 impl Reporter {
     fn event(&self, kind: EventKind, text: String) -> Event {
-        let now = self.node.gateways.parts.local.clock.now();
+        let now = self.node.clock.now();
         Event::new(now, kind, &self.node.name, text)
     }
 
@@ -150,7 +150,7 @@ impl Reporter {
             // The sessions go on, and a change of routes can move thousands.
             GatewayEvent::MovedIn { .. } | GatewayEvent::MovedOut { .. } => {}
             GatewayEvent::Sa(event) => {
-                let now = self.node.gateways.parts.local.clock.now();
+                let now = self.node.clock.now();
                 if let Some(event) = describe(event, now, &self.node.name) {
                     self.add(event);
                 }
@@ -162,7 +162,7 @@ impl Reporter {
         match notice {
             Notice::Missed(missed) => self.lost += missed,
             Notice::Refused { event, suppressed } => {
-                let now = self.node.gateways.parts.local.clock.now();
+                let now = self.node.clock.now();
                 if let Some(mut event) = describe(&event, now, &self.node.name) {
                     event.kind = EventKind::AuthenticationRefused;
                     if suppressed > 0 {

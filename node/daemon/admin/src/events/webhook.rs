@@ -4,9 +4,8 @@
 //! state is sent.
 
 use anyhow::ensure;
-use evergate_handle::https::HttpsClient;
+use evergate_handle::{MemberHandle, https::HttpsClient};
 use evergate_ike::policy::AlertPolicy;
-use evergate_member::running::RunningMember;
 use evergate_monitor::{AlertKind, Monitor};
 use evergate_proto::admin::{Alert, ListAlertsResponse};
 use evergate_tasks::contain_future;
@@ -36,7 +35,7 @@ struct Delivered {
 /// Posts changes and heartbeats while alerts are `published`. A member that begins to publish
 /// cannot know what its predecessor has delivered, and so begins with a message.
 pub(crate) async fn keep(
-    node: Arc<RunningMember>,
+    node: Arc<MemberHandle>,
     monitor: Arc<Monitor>,
     mut published: watch::Receiver<Option<ListAlertsResponse>>,
 ) {
@@ -127,9 +126,10 @@ fn message(
 
 async fn post(to: &AlertPolicy, body: &Value) -> anyhow::Result<()> {
     let authorities = to.authorities.clone();
-    let client =
-        crate::blocking(move || HttpsClient::new(&authorities, WEBHOOK_TIMEOUT, MAX_RESPONSE))
-            .await??;
+    let client = evergate_api::blocking(move || {
+        HttpsClient::new(&authorities, WEBHOOK_TIMEOUT, MAX_RESPONSE)
+    })
+    .await??;
     let url = to.webhook.as_ref().map_or(&[][..], |url| url.expose());
     let request = Request::post(url)
         .header(CONTENT_TYPE, "application/json")

@@ -29,8 +29,8 @@ pub(crate) fn readiness(node: &RunningMember) -> Readiness {
     Readiness {
         not_ready: node.why_not_ready().map(str::to_owned),
         gateways: served.map(|service| service.gateway.0).collect(),
-        applied: Some(*node.replica.applied().borrow()),
-        unix_ms: Some(node.gateways.parts.local.clock.calendar().0),
+        applied: Some(node.replica.applied()),
+        unix_ms: Some(node.clock.calendar().0),
     }
 }
 

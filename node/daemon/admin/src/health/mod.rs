@@ -2,7 +2,7 @@
 //!
 //! - `live`, and the empty name: the process works, though it may be waiting for its cluster.
 //! - `ready`: see [`RunningMember::is_ready`].
-//! - `gateway/NAME`: see [`RunningMember::attracts`].
+//! - `gateway/NAME`: see [`attracts`](evergate_member::cluster::MemberContext::attracts).
 //! - the name of the administration API: the member answers calls.
 
 pub(crate) mod cluster;

@@ -3,10 +3,11 @@
 use super::HealthChecks;
 use crate::doctor::diagnose_start;
 use evergate_config::Config;
+use evergate_http::grpc::{self, Connection};
 use evergate_proto::admin::{DiagnoseRequest, DiagnoseResponse, admin_server::SERVICE_NAME};
 use evergate_tasks::Task;
 use futures::{
-    FutureExt,
+    FutureExt, StreamExt, TryStreamExt,
     future::{self, BoxFuture},
 };
 use std::{
@@ -25,6 +26,7 @@ use tonic::{
     body::Body,
     codegen::{Service, http},
     server::{Grpc, NamedService, UnaryService},
+    service::Routes,
     transport::Server,
 };
 use tonic_prost::ProstCodec;
@@ -50,16 +52,15 @@ impl StartingSocket {
     ) -> io::Result<Self> {
         let connections = UnixListenerStream::new(crate::socket::listen(path).await?);
         let stop = CancellationToken::new();
-        let server = Server::builder()
-            .add_service(checks.service())
-            .add_service(NotYet {
-                config: Arc::new(config.clone()),
-                since: Instant::now(),
-                reason,
-            });
-        let stopped = stop.clone().cancelled_owned();
-        Task::contained("starting-socket")
-            .spawn(server.serve_with_incoming_shutdown(connections, stopped));
+        let routes = Routes::new(checks.service()).add_service(NotYet {
+            config: Arc::new(config.clone()),
+            since: Instant::now(),
+            reason,
+        });
+        let service = grpc::Service::new(routes.prepare());
+        let incoming = connections.map_ok(Connection::new).boxed();
+        let served = grpc::serve(Server::builder(), service, incoming, Some(stop.clone()));
+        Task::contained("starting-socket").spawn(served);
         Ok(Self {
             path: path.to_owned(),
             _stop: stop.drop_guard(),

@@ -1,16 +1,20 @@
 //! Health checks over TCP, for anyone who can reach the port.
 
 use super::{HealthChecks, http};
-use evergate_http::server::Server;
+use evergate_http::{
+    grpc::{self, Connection},
+    server::Server,
+};
 use evergate_tasks::Task;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 use std::{io, net::SocketAddr, time::Duration};
 use tokio::{
-    io::{DuplexStream, copy_bidirectional, duplex},
+    io::{copy_bidirectional, duplex},
     net::{TcpListener, TcpStream},
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
 
 evergate_catalog::limits! {
     /// Connections to `health_listen`. One more ends the oldest: if it were refused, idle
@@ -40,12 +44,11 @@ impl HealthChecks {
     pub async fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address).await?;
         let bound = listener.local_addr()?;
-        let server = tonic::transport::Server::builder()
-            .max_concurrent_streams(MAX_CALLS)
-            .add_service(self.clone().service());
+        let server = tonic::transport::Server::builder().max_concurrent_streams(MAX_CALLS);
+        let service = grpc::Service::new(Routes::new(self.clone().service()).prepare());
         let (grpc, incoming) = mpsc::channel(1);
-        Task::essential("health-grpc")
-            .spawn(server.serve_with_incoming(ReceiverStream::new(incoming)));
+        let incoming = ReceiverStream::new(incoming).boxed();
+        Task::essential("health-grpc").spawn(grpc::serve(server, service, incoming, None));
         let checks = self.clone();
         let connection = move |tcp| serve(tcp, checks.clone(), grpc.clone()).boxed();
         Task::essential("health-listener").spawn(SERVER.accept(listener, Box::new(connection)));
@@ -58,14 +61,14 @@ impl HealthChecks {
 async fn serve(
     mut tcp: TcpStream,
     checks: HealthChecks,
-    grpc: mpsc::Sender<io::Result<DuplexStream>>,
+    grpc: mpsc::Sender<io::Result<Connection>>,
 ) {
     let _ = tcp.set_nodelay(true);
     if http::is_http1(&tcp).await {
         return SERVER.answer(tcp, http::handler(checks)).await;
     }
     let (mut near, far) = duplex(BUFFER);
-    if grpc.send(Ok(far)).await.is_ok() {
+    if grpc.send(Ok(Connection::new(far))).await.is_ok() {
         let _ = copy_bidirectional(&mut tcp, &mut near).await;
     }
 }

@@ -8,7 +8,7 @@ mod takeovers;
 mod traffic;
 
 use crate::forward;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, UnixMillis};
 use evergate_proto::{
     admin::{GetHistoryResponse, ListTakeoversResponse},
@@ -47,7 +47,7 @@ struct LocalCopy {
 
 impl History {
     /// Adds what this process has carried since the last call, given the data plane's totals.
-    pub(crate) fn sample(&self, node: &RunningMember, bytes_in: u64, bytes_out: u64) {
+    pub(crate) fn sample(&self, node: &MemberContext, bytes_in: u64, bytes_out: u64) {
         let parts = &node.gateways.parts;
         let ike_sas: u32 = node
             .replica
@@ -63,7 +63,7 @@ impl History {
     }
 
     /// Merges the changes of all members that answer.
-    pub(crate) async fn exchange(&self, node: &RunningMember) {
+    pub(crate) async fn exchange(&self, node: &MemberContext) {
         self.collect(node);
         let mut others = node.replica.cluster().serving_members();
         others.retain(|member| member.name != node.name);
@@ -73,15 +73,15 @@ impl History {
     }
 
     /// Answers another member's part of an exchange.
-    pub(crate) fn answer(&self, node: &RunningMember, request: HistoryRequest) -> HistoryChanges {
+    pub(crate) fn answer(&self, node: &MemberContext, request: HistoryRequest) -> HistoryChanges {
         self.collect(node);
         self.0.lock().answer(process(node), request)
     }
 
     /// Returns the steps of the last hour that all members have finished counting.
-    pub(crate) async fn traffic(&self, node: &RunningMember) -> GetHistoryResponse {
+    pub(crate) async fn traffic(&self, node: &MemberContext) -> GetHistoryResponse {
         self.exchange(node).await;
-        let clock = &node.gateways.parts.local.clock;
+        let clock = &node.clock;
         let pending_ms = micros(SAMPLING_PERIOD + SAMPLING_SLACK) / 1000;
         let until_ms = clock.now().0.saturating_sub(pending_ms);
         let mut samples = self.0.lock().samples.list(until_ms);
@@ -97,7 +97,7 @@ impl History {
     /// Returns at most `limit` takeovers, or all for 0, newest first.
     pub(crate) async fn takeovers(
         &self,
-        node: &RunningMember,
+        node: &MemberContext,
         limit: u32,
     ) -> ListTakeoversResponse {
         self.exchange(node).await;
@@ -105,7 +105,7 @@ impl History {
         if limit > 0 {
             listed.truncate(limit as usize);
         }
-        let clock = &node.gateways.parts.local.clock;
+        let clock = &node.clock;
         node.replica.read(|state| {
             for (id, takeover) in &mut listed {
                 takeover.began_ms = clock.shown(UnixMillis(takeover.began_ms));
@@ -120,7 +120,7 @@ impl History {
     }
 
     /// Adds what this process and the event log know of new takeovers.
-    fn collect(&self, node: &RunningMember) {
+    fn collect(&self, node: &MemberContext) {
         // In this order, the assignment of every measured takeover is among the events.
         let measured = takeovers::measured(node);
         let after = self.0.lock().last_event;
@@ -134,7 +134,7 @@ impl History {
         copy.takeovers.merge(measured, change);
     }
 
-    async fn ask(&self, node: &RunningMember, member: &str) {
+    async fn ask(&self, node: &MemberContext, member: &str) {
         let request = self.0.lock().request(process(node), member);
         // A member of release 0.1.0 refuses the call.
         let answer = forward::probe(node, member, Call::History(request)).await;
@@ -180,8 +180,8 @@ impl LocalCopy {
 }
 
 /// Identifies this process by both halves of its incarnation.
-fn process(node: &RunningMember) -> u64 {
-    let incarnation = node.coordinator.me.incarnation;
+fn process(node: &MemberContext) -> u64 {
+    let incarnation = node.me.incarnation;
     u64::try_from((incarnation ^ (incarnation >> 64)) & u128::from(u64::MAX)).unwrap_or(0)
 }
 

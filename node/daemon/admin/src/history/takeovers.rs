@@ -4,10 +4,7 @@
 //! that no running process has measured. A record is the union of these parts.
 
 use super::micros;
-use evergate_member::{
-    cluster::{TakeoverCause, TakeoverPhase, TimelineEntry},
-    running::RunningMember,
-};
+use evergate_member::cluster::{MemberContext, TakeoverCause, TakeoverPhase, TimelineEntry};
 use evergate_proto::{
     admin::{self, Takeover},
     forward::{TakeoverRecord, TimedPhase},
@@ -130,10 +127,10 @@ pub(super) fn logged(state: &State, after: u64) -> Vec<TakeoverRecord> {
 }
 
 /// The parts of records that this process has measured since the last call.
-pub(super) fn measured(node: &RunningMember) -> Vec<TakeoverRecord> {
+pub(super) fn measured(node: &MemberContext) -> Vec<TakeoverRecord> {
     let entries = node.coordinator.timeline.take_entries();
     let now = Instant::now();
-    let clock = node.gateways.parts.local.clock.now();
+    let clock = node.clock.now();
     let time_us = |at: Instant| {
         let ago = micros(now.duration_since(at));
         clock.0.saturating_mul(1000).saturating_sub(ago)
@@ -155,7 +152,7 @@ pub(super) fn measured(node: &RunningMember) -> Vec<TakeoverRecord> {
                 if phase == TakeoverPhase::Announce {
                     (part.served, part.served_us) = (true, time_us(took.end));
                     // A member's clock follows the entries that the member applies.
-                    part.clock_error_us = micros(node.coordinator.cluster.measured().commit());
+                    part.clock_error_us = micros(node.replica.cluster().measured().commit());
                 }
             }
             TimelineEntry::Assigned {

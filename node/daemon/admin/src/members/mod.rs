@@ -4,13 +4,13 @@
 mod removal;
 
 use super::{cluster::no_member, forward::unexpected_reply};
-use crate::AdminError;
 use base16ct::HexDisplay;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
 use evergate_interconnect::{JoinToken, enrolment::Invitation, tls::is_certifiable_name};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use evergate_ownership::{
     election::MAX_VOTERS,
@@ -52,7 +52,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Creates a join token.
 pub(super) async fn add(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: AddMemberRequest,
 ) -> Result<AddMemberResponse, AdminError> {
     match at_leader(node, Call::AddMember(request)).await? {
@@ -63,7 +63,7 @@ pub(super) async fn add(
 
 /// Promotes a learner to voter.
 pub(super) async fn promote(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: PromoteMemberRequest,
 ) -> Result<PromoteMemberResponse, AdminError> {
     match at_leader(node, Call::PromoteMember(request)).await? {
@@ -74,7 +74,7 @@ pub(super) async fn promote(
 
 /// Changes a member's address.
 pub(super) async fn set_address(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: SetMemberAddressRequest,
 ) -> Result<SetMemberAddressResponse, AdminError> {
     match at_leader(node, Call::SetMemberAddress(request)).await? {
@@ -84,7 +84,7 @@ pub(super) async fn set_address(
 }
 
 /// Refuses the address of a gateway as the address of a member.
-fn check_no_gateway_has(node: &RunningMember, address: &str) -> Result<(), AdminError> {
+fn check_no_gateway_has(node: &MemberContext, address: &str) -> Result<(), AdminError> {
     let policy = node.policy();
     for given in split(address).flat_map(str::parse::<std::net::SocketAddr>) {
         let gateways = policy.gateways.iter();
@@ -101,7 +101,7 @@ fn check_no_gateway_has(node: &RunningMember, address: &str) -> Result<(), Admin
 
 /// Removes a member.
 pub(super) async fn remove(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: RemoveMemberRequest,
 ) -> Result<RemoveMemberResponse, AdminError> {
     let is_own = request.name == node.name;
@@ -127,13 +127,13 @@ pub(super) async fn remove(
 }
 
 /// Whether this member has applied its own removal.
-fn is_dismissed(node: &RunningMember) -> bool {
-    let own = node.coordinator.cluster.id();
+fn is_dismissed(node: &MemberContext) -> bool {
+    let own = node.replica.cluster().id();
     node.replica.read(|state| state.dismissed(own).is_some())
 }
 
 /// What a host knows that has been a member, and no arbiter.
-fn known_secrets(node: &RunningMember) -> Vec<String> {
+fn known_secrets(node: &MemberContext) -> Vec<String> {
     let mut known = vec![
         "the cluster key, which opens backups and the disks of members",
         "all secrets of the policy, of users and of devices, and the keys of the present SAs",
@@ -143,7 +143,7 @@ fn known_secrets(node: &RunningMember) -> Vec<String> {
         true => "the key of the users' CA, if its directory is there, such as /etc/evergate/users-ca. `evergate reset` keeps it, and `ctl ca import` moves it into the cluster",
         false => "the key of the users' CA, which can certify any user and the gateway. `ctl ca replace` and `ctl ca retire` end that",
     });
-    if node.coordinator.cluster.enrols() {
+    if node.replica.cluster().enrols() {
         known.push(match node.replica.read(State::lists_member_keys) {
             true => "the key of the cluster CA. From the removal on, its certificates admit no caller of the API: use `ctl token create` on a member, or another CA. Then make a new backup, since an earlier one trusts that CA",
             false => "the key of the cluster CA, which can certify members and administrators",
@@ -154,8 +154,8 @@ fn known_secrets(node: &RunningMember) -> Vec<String> {
 
 /// Runs the request on the leader. If that member is no longer the leader, the request goes to the
 /// new leader.
-async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, AdminError> {
-    let cluster = &node.coordinator.cluster;
+async fn at_leader(node: &Arc<MemberContext>, call: Call) -> Result<Answer, AdminError> {
+    let cluster = node.replica.cluster();
     if !cluster.has_interconnect() {
         return Err(AdminError::Refused(
             "this member has no [cluster] table, so no other member can join it: see `evergate grow`".into(),
@@ -200,7 +200,7 @@ async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, Admi
 /// # Errors
 /// [`AdminError::Superseded`] if this member is not the leader, or is no longer.
 pub(super) async fn run_as_leader(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     call: Call,
 ) -> Result<Answer, AdminError> {
     let coordinator = &node.coordinator;
@@ -231,12 +231,12 @@ pub(super) async fn run_as_leader(
 
 /// Makes membership changes on the leader.
 struct MembershipEditor<'a> {
-    node: &'a Arc<RunningMember>,
+    node: &'a Arc<MemberContext>,
 }
 
 impl MembershipEditor<'_> {
     fn members(&self) -> Vec<MemberStatus> {
-        self.node.coordinator.cluster.members()
+        self.node.replica.cluster().members()
     }
 
     /// Fails if another membership change is in progress.
@@ -244,7 +244,7 @@ impl MembershipEditor<'_> {
         let under_way = |what: String| {
             AdminError::Refused(format!("another membership change is in progress: {what}"))
         };
-        if self.node.coordinator.cluster.is_changing() {
+        if self.node.replica.cluster().is_changing() {
             return Err(under_way("voters are being added or removed".to_owned()));
         }
         let members = self.members();
@@ -265,11 +265,7 @@ impl MembershipEditor<'_> {
 
     /// Commits a command.
     async fn commit(&self, command: Command) -> Result<(), AdminError> {
-        let proposed = timeout(
-            COMMIT_TIMEOUT,
-            self.node.gateways.parts.log.propose(command),
-        )
-        .await;
+        let proposed = timeout(COMMIT_TIMEOUT, self.node.log.propose(command)).await;
         let proposed = proposed.map_err(|_| {
             AdminError::Unavailable("no quorum; the request may still take effect".into())
         })?;
@@ -302,7 +298,7 @@ impl MembershipEditor<'_> {
         } = request;
         let members = self.members();
         let replaces = Some(replaces).filter(|old| !old.is_empty());
-        let cluster = &self.node.coordinator.cluster;
+        let cluster = self.node.replica.cluster();
         let is_open = name.is_empty() && address.is_empty() && replaces.is_none();
         if !is_open {
             check_new_member(&members, &name, &address, replaces.as_deref())?;
@@ -348,7 +344,7 @@ impl MembershipEditor<'_> {
             true => format!("token:{:x}", HexDisplay(&digest[..4])),
             false => name,
         };
-        let now = self.node.gateways.parts.local.clock.now();
+        let now = self.node.clock.now();
         let now = now.max(self.node.replica.read(State::clock));
         let life = u64::try_from(life.as_millis()).unwrap_or(u64::MAX);
         log!(
@@ -379,7 +375,7 @@ impl MembershipEditor<'_> {
 
     /// A token with the keys and addresses of the members that may be shown it.
     async fn invitation(&self, token: JoinToken, members: &[MemberStatus]) -> Invitation {
-        let keys = || self.node.coordinator.cluster.keys_for_joining();
+        let keys = || self.node.replica.cluster().keys_for_joining();
         // In the first seconds of a cluster, not all members have named their keys yet.
         let voters = members.iter().filter(|m| m.voter && !m.is_arbiter());
         let voters = voters.count();
@@ -469,8 +465,8 @@ impl MembershipEditor<'_> {
         for member in own {
             let changed = self
                 .node
-                .coordinator
-                .cluster
+                .replica
+                .cluster()
                 .set_address(&member, address.clone());
             let changed = timeout(COMMIT_TIMEOUT, changed).await.map_err(|_| {
                 AdminError::Unavailable("no quorum; the request may still take effect".into())

@@ -1,7 +1,8 @@
 //! The removal of a member, on the leader.
 
 use super::{COMMIT_TIMEOUT, DEAD, MembershipEditor, check_majority, even, known_secrets};
-use crate::{AdminError, cluster::no_member};
+use crate::cluster::no_member;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::{MemberStatus, is_arbiter};
 use evergate_proto::admin::{RemoveMemberRequest, RemoveMemberResponse};
@@ -50,7 +51,7 @@ impl MembershipEditor<'_> {
             .await;
         let voters = check_majority(&self.members(), name)?;
         let moved = self.drain(name, *force).await?;
-        let cluster = &self.node.coordinator.cluster;
+        let cluster = self.node.replica.cluster();
         if nodes.contains(&cluster.id()) {
             if self.node.replica.read(|s| s.gateways_of(name)) > 0 {
                 return Err(AdminError::Refused("the leader has gateways that no other member takes: leadership cannot be transferred until they have moved".into(),
@@ -107,7 +108,7 @@ impl MembershipEditor<'_> {
         if !had_secrets {
             return Ok(Vec::new());
         }
-        let cluster = &self.node.coordinator.cluster;
+        let cluster = self.node.replica.cluster();
         if let Some(command) = self.node.replica.read(|s| cluster.distrust_authority(s)) {
             self.commit(command).await?;
         }
@@ -141,12 +142,7 @@ impl MembershipEditor<'_> {
             member: name.to_owned(),
             draining: true,
         };
-        match timeout(
-            COMMIT_TIMEOUT,
-            self.node.gateways.parts.log.propose(command),
-        )
-        .await
-        {
+        match timeout(COMMIT_TIMEOUT, self.node.log.propose(command)).await {
             // The member never ran.
             Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
             Ok(Ok(_)) => {}

@@ -13,7 +13,7 @@ mod tunnel;
 pub(crate) use suite::HYBRID_PROPOSAL;
 pub(crate) use tunnel::Tunnel;
 
-use crate::AdminError;
+use evergate_api::AdminError;
 use evergate_proto::admin::{self, PeerSettings};
 use evergate_provision::site_key::{PLACEHOLDER, escaped};
 

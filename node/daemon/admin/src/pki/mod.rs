@@ -10,10 +10,10 @@ mod policy;
 mod tests;
 pub(crate) mod upkeep;
 
-use crate::{AdminError, access::tokens, blocking};
 use base16ct::lower::{decode_vec, encode_string};
+use evergate_api::{AdminError, blocking};
 use evergate_ike::{certificate::Crl, policy::Policy, signature::KeyKind};
-use evergate_member::{running::RunningMember, time::confirmed_date};
+use evergate_member::{cluster::MemberContext, time::confirmed_date};
 use evergate_model::{Secret, UnixMillis};
 use evergate_proto::admin::{
     self, ChangeUsersCaRequest, ChangeUsersCaResponse, ImportedCa, IssueCertificateRequest,
@@ -35,13 +35,7 @@ const NOT_TRUSTED: &str = "the users' CA is not among the [authorities] of the p
 
 const UNLIMITED: &str = "every member has the key of a users' CA that devices trust for any host name: `ctl ca replace --permit DOMAIN` makes a limited one";
 
-impl From<AuthorityError> for AdminError {
-    fn from(error: AuthorityError) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-fn current(node: &RunningMember) -> Arc<Pki> {
+fn current(node: &MemberContext) -> Arc<Pki> {
     node.replica.read(|state| Arc::clone(state.pki()))
 }
 
@@ -69,8 +63,8 @@ fn newest(pki: &Pki) -> Result<&Issuer, AdminError> {
 }
 
 /// The date for what this member signs.
-async fn date(node: &RunningMember) -> Result<UnixMillis, AdminError> {
-    let date = confirmed_date(&node.replica, &node.gateways.parts.local.clock).await;
+async fn date(node: &MemberContext) -> Result<UnixMillis, AdminError> {
+    let date = confirmed_date(&node.replica, &node.clock).await;
     let why = format!(
         "no majority of the members confirms the date of {}. Synchronise their clocks",
         node.name
@@ -78,12 +72,12 @@ async fn date(node: &RunningMember) -> Result<UnixMillis, AdminError> {
     date.map_or_else(|| refused(&why), Ok)
 }
 
-async fn commit(node: &RunningMember, revision: u64, change: PkiChange) -> Result<(), AdminError> {
-    tokens::commit(node, Command::ChangePki(revision, Box::new(change))).await
+async fn commit(node: &MemberContext, revision: u64, change: PkiChange) -> Result<(), AdminError> {
+    evergate_api::commit(node, Command::ChangePki(revision, Box::new(change))).await
 }
 
 /// Answers GetUsersCa.
-pub(crate) async fn get(node: &RunningMember) -> Result<UsersCa, AdminError> {
+pub(crate) async fn get(node: &MemberContext) -> Result<UsersCa, AdminError> {
     let pki = current(node);
     let issuers = blocking(move || Result::from_iter(pki.issuers.iter().map(describe))).await??;
     Ok(UsersCa { issuers })
@@ -108,7 +102,7 @@ fn describe(issuer: &Issuer) -> Result<admin::Issuer, AdminError> {
 
 /// Answers IssueCertificate. A user's certificate is on record before the caller gets it.
 pub(crate) async fn issue(
-    node: &RunningMember,
+    node: &MemberContext,
     request: IssueCertificateRequest,
 ) -> Result<IssueCertificateResponse, AdminError> {
     let calendar = date(node).await?;
@@ -160,7 +154,7 @@ fn certify(
 
 /// Answers ChangeUsersCa.
 pub(crate) async fn change(
-    node: &RunningMember,
+    node: &MemberContext,
     request: ChangeUsersCaRequest,
 ) -> Result<ChangeUsersCaResponse, AdminError> {
     let wanted = request
@@ -366,7 +360,7 @@ fn revocation(pki: &Pki, which: &str) -> Result<PkiChange, AdminError> {
 
 /// An earlier version of the policy, with all that has happened to the CA since.
 pub(crate) async fn brought_up_to_date(
-    node: &RunningMember,
+    node: &MemberContext,
     earlier: Arc<Policy>,
 ) -> Result<Arc<Policy>, AdminError> {
     let pki = current(node);
@@ -380,7 +374,7 @@ pub(crate) async fn brought_up_to_date(
 }
 
 /// The doctor's warnings.
-pub(crate) async fn warnings(node: &RunningMember) -> Vec<String> {
+pub(crate) async fn warnings(node: &MemberContext) -> Vec<String> {
     let issuers = get(node).await.unwrap_or_default().issuers;
     let is_unused = !is_in_use(&current(node), &node.policy());
     match &issuers[..] {

@@ -4,14 +4,14 @@ use super::{
     commit, current, date,
     policy::{follow, host_names, is_due},
 };
-use crate::{AdminError, blocking, config};
+use evergate_api::{AdminError, blocking};
 use evergate_catalog::log;
 use evergate_config::{PresentTables, https_origin};
 use evergate_host::until_tick;
 use evergate_ike::certificate::Certificate;
 use evergate_member::{
+    cluster::MemberContext,
     policy::{ApplyOptions, apply},
-    running::RunningMember,
 };
 use evergate_model::{Secret, UnixMillis};
 use evergate_monitor::PERIOD;
@@ -38,12 +38,12 @@ pub(super) enum Trial {
 
 /// Does what is due while this member leads: after each change of the policy or of the CA, and each
 /// hour. A trial of the policy is waited for, since a new version would confirm it.
-pub(crate) async fn keep(node: Arc<RunningMember>) {
+pub(crate) async fn keep(node: Arc<MemberContext>) {
     let mut done = None;
     let mut last_error = None;
     loop {
         tokio::time::sleep(until_tick(PERIOD)).await;
-        let hour = node.gateways.parts.local.clock.calendar().0 / HOUR_MS;
+        let hour = node.clock.calendar().0 / HOUR_MS;
         let wanted = node.replica.read(|state| {
             let has_work =
                 !state.pki().issuers.is_empty() || state.policy().access.portal.is_some();
@@ -69,7 +69,7 @@ pub(crate) async fn keep(node: Arc<RunningMember>) {
     }
 }
 
-async fn renew(node: &RunningMember) -> Result<(), AdminError> {
+async fn renew(node: &MemberContext) -> Result<(), AdminError> {
     let now = date(node).await;
     update_policy(node, now.as_ref().ok().copied(), Trial::Respect).await?;
     renew_portal(node, now?).await
@@ -77,12 +77,12 @@ async fn renew(node: &RunningMember) -> Result<(), AdminError> {
 
 /// Makes the policy [`follow`] the CA.
 pub(super) async fn update_policy(
-    node: &RunningMember,
+    node: &MemberContext,
     now: Option<UnixMillis>,
     trial: Trial,
 ) -> Result<(), AdminError> {
     for _ in 0..TRIES {
-        let (version, present) = config::versioned(node);
+        let (version, present) = node.versioned_policy();
         let pki = current(node);
         let changed = move || {
             follow(&present, &pki, now).map(|policy| (policy != *present).then_some(policy))
@@ -104,7 +104,7 @@ pub(super) async fn update_policy(
             AUTHOR,
         )
         .await;
-        match applied.map_err(config::refusal) {
+        match applied.map_err(AdminError::from) {
             Err(AdminError::Superseded(_)) => {}
             other => return other.map(drop),
         }
@@ -116,7 +116,7 @@ pub(super) async fn update_policy(
 
 /// Gives all portals one self-signed certificate, so that a browser's exception survives a
 /// takeover.
-async fn renew_portal(node: &RunningMember, now: UnixMillis) -> Result<(), AdminError> {
+async fn renew_portal(node: &MemberContext, now: UnixMillis) -> Result<(), AdminError> {
     let policy = node.policy();
     let Some((_, host)) = policy
         .access

@@ -1,9 +1,10 @@
 //! Asks one peer to leave, and watches the replicated state for the peer's reaction.
 
-use crate::{AdminError, forward};
+use crate::forward;
+use evergate_api::AdminError;
 use evergate_gateway::operations::is_usable;
 use evergate_ike::record::{ChildRecord, CloseReason, Phase, Record};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use evergate_proto::{
     admin::{RedirectOutcome, RedirectedPeer},
@@ -21,7 +22,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One peer that is to leave.
 pub(super) struct Departure {
-    node: Arc<RunningMember>,
+    node: Arc<MemberContext>,
     /// The peer's IKE SA, as last seen in use.
     record: Arc<Record>,
     /// The time of an earlier redirect that the peer did not follow.
@@ -35,7 +36,7 @@ pub(super) struct Departure {
 }
 
 impl Departure {
-    pub(super) fn new(node: Arc<RunningMember>, record: Arc<Record>) -> Self {
+    pub(super) fn new(node: Arc<MemberContext>, record: Arc<Record>) -> Self {
         let earlier = record.redirect.sent().map(|(_, at)| at);
         let problem = Some("the peer was not reached".to_owned());
         Self {

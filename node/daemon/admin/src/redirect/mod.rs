@@ -7,15 +7,15 @@
 mod departure;
 
 use crate::{
-    AdminError,
     cluster::no_member,
     lookup::{self, all_gateways, gateway_named, redirect_target},
 };
 use departure::Departure;
+use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_gateway::operations::is_usable;
 use evergate_ike::{identity::IdPattern, policy::RedirectPolicy, record::Record};
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     DrainGatewaysRequest, DrainGatewaysResponse, RedirectRequest, RedirectedPeer,
@@ -41,7 +41,7 @@ evergate_catalog::limits! {
 
 /// Redirects the selected peers as the returned stream is read.
 pub(crate) fn peers(
-    node: &Arc<RunningMember>,
+    node: &Arc<MemberContext>,
     request: RedirectRequest,
     role: ApiRole,
 ) -> Result<impl Stream<Item = RedirectedPeer> + use<>, AdminError> {
@@ -60,7 +60,7 @@ pub(crate) fn peers(
 }
 
 /// The established SAs that match the request.
-fn select(node: &RunningMember, request: &RedirectRequest) -> Result<Vec<Arc<Record>>, AdminError> {
+fn select(node: &MemberContext, request: &RedirectRequest) -> Result<Vec<Arc<Record>>, AdminError> {
     let gateways = gateways_named(node, &request.gateways)?;
     for ike in &request.ikes {
         lookup::gateway_of_sa(node, SaId(*ike))?;
@@ -88,14 +88,14 @@ fn select(node: &RunningMember, request: &RedirectRequest) -> Result<Vec<Arc<Rec
 
 /// A percentage of the SAs, preferring the SAs that can be redirected.
 fn share(
-    node: &RunningMember,
+    node: &MemberContext,
     mut all: Vec<Arc<Record>>,
     percent: Option<u32>,
 ) -> Result<Vec<Arc<Record>>, AdminError> {
     let Ok(percent @ 1..=100) = usize::try_from(percent.unwrap_or(100)) else {
         return Err(AdminError::Invalid("a share is 1 to 100 percent".into()));
     };
-    let now = node.gateways.parts.local.clock.now();
+    let now = node.clock.now();
     all.sort_by_key(|record| record.check_redirectable(now).is_err());
     all.truncate((all.len() * percent).div_ceil(100));
     Ok(all)
@@ -103,7 +103,7 @@ fn share(
 
 /// Makes gateways redirect all new peers, or undoes that.
 pub(crate) async fn drain(
-    node: &RunningMember,
+    node: &MemberContext,
     request: DrainGatewaysRequest,
     role: ApiRole,
 ) -> Result<DrainGatewaysResponse, AdminError> {
@@ -124,12 +124,7 @@ pub(crate) async fn drain(
         names.join(", "),
         describe(node, &to)
     );
-    let committed = node
-        .gateways
-        .parts
-        .log
-        .propose(Command::Evacuate { gateways, to })
-        .await;
+    let committed = node.log.propose(Command::Evacuate { gateways, to }).await;
     committed.map_err(|failed| AdminError::Unavailable(failed.to_string()))?;
     log!(GatewaysDrained, undo = request.undo, "{said}");
     Ok(DrainGatewaysResponse { gateways: names })
@@ -137,7 +132,7 @@ pub(crate) async fn drain(
 
 /// Refuses a drain whose peers could only go to drained gateways or their siblings.
 fn check_way_out(
-    node: &RunningMember,
+    node: &MemberContext,
     leaving: &[GatewayId],
     to: &RedirectPolicy,
 ) -> Result<(), AdminError> {
@@ -157,7 +152,7 @@ fn check_way_out(
 }
 
 /// The drained gateways, and where they send new peers.
-pub(crate) fn drained(node: &RunningMember) -> HashMap<String, String> {
+pub(crate) fn drained(node: &MemberContext) -> HashMap<String, String> {
     let entry = |gateway| {
         let to = node.replica.read(|s| s.evacuation(gateway).cloned())?;
         Some((lookup::name_of(node, gateway), describe(node, &to)))
@@ -165,7 +160,7 @@ pub(crate) fn drained(node: &RunningMember) -> HashMap<String, String> {
     all_gateways(node).into_iter().filter_map(entry).collect()
 }
 
-fn describe(node: &RunningMember, to: &RedirectPolicy) -> String {
+fn describe(node: &MemberContext, to: &RedirectPolicy) -> String {
     match to {
         RedirectPolicy::No => "where their connections say".to_owned(),
         RedirectPolicy::Load => "the other gateways".to_owned(),
@@ -177,7 +172,7 @@ fn describe(node: &RunningMember, to: &RedirectPolicy) -> String {
 /// Reads a destination that a caller with this role may name. Peers authenticate there, so an
 /// outside host that the policy does not name is for administrators.
 fn permitted_target(
-    node: &RunningMember,
+    node: &MemberContext,
     to: Option<&str>,
     role: ApiRole,
 ) -> Result<RedirectPolicy, AdminError> {
@@ -197,12 +192,12 @@ fn permitted_target(
     Ok(to)
 }
 
-fn gateways_named(node: &RunningMember, names: &[String]) -> Result<Vec<GatewayId>, AdminError> {
+fn gateways_named(node: &MemberContext, names: &[String]) -> Result<Vec<GatewayId>, AdminError> {
     names.iter().map(|name| gateway_named(node, name)).collect()
 }
 
 /// The gateways that a member owns; at least one.
-fn gateways_of(node: &RunningMember, member: &str) -> Result<Vec<GatewayId>, AdminError> {
+fn gateways_of(node: &MemberContext, member: &str) -> Result<Vec<GatewayId>, AdminError> {
     node.replica.read(|state| {
         state.member(member).ok_or_else(|| no_member(member))?;
         let owned = state

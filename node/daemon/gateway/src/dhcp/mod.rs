@@ -7,7 +7,7 @@ use crate::service::GatewayService;
 use evergate_catalog::log;
 use evergate_ike::{identity::Identity, policy::DhcpLease};
 use evergate_model::UnixMillis;
-use evergate_state::{Command, SaKey, State};
+use evergate_state::{Command, SaKey, State, Topic};
 use futures::{StreamExt, stream::FuturesUnordered};
 use query::{DhcpError, DhcpQuery};
 use std::{
@@ -108,7 +108,7 @@ async fn ask(
 /// service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let keep = async {
-        let mut applied = service.applied();
+        let mut applied = service.follow(Topic::Sas);
         let mut renewals = FuturesUnordered::new();
         let mut under_way = BTreeSet::new();
         loop {

@@ -32,7 +32,7 @@ use evergate_ike::{
     sa::{self, SaCommand, TriggerFlow},
 };
 use evergate_model::{GatewayId, SaId};
-use evergate_state::State;
+use evergate_state::{State, Topic};
 use evergate_tasks::Task;
 use intent::{Actions, ChildIntent, ChildStatus, IntentMode};
 use std::{
@@ -99,13 +99,16 @@ pub(crate) async fn run(
     };
     let mut is_idle = false;
     let mut woken = Instant::now();
-    let mut applied = service.applied();
+    let mut applied = service.follow(Topic::Sas);
+    let mut reported = service.follow(Topic::Events);
     loop {
         let has_intents = !initiator.intents.is_empty();
         let changed = async {
             tokio::select! {
                 () = service.initiator.changed.notified() => {}
                 Ok(()) = applied.changed(), if has_intents => {}
+                // Siblings tell by events why their Child SAs have ended.
+                Ok(()) = reported.changed(), if has_intents => {}
             }
         };
         let mut is_reason = tokio::select! {

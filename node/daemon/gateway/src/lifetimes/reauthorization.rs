@@ -10,7 +10,7 @@ use evergate_ike::{
     sa::{Judge, Loss, SaCommand, Withdrawal},
 };
 use evergate_model::SaId;
-use evergate_state::State;
+use evergate_state::{State, Topic};
 use futures::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{
@@ -92,7 +92,7 @@ impl<'a> Reauthorizer<'a> {
 
     async fn run(mut self) {
         let service = self.service;
-        let mut applied = service.applied();
+        let mut applied = service.follow(Topic::Sas);
         let mut loaded = self.fetched.clone();
         let mut cursor = 0;
         loop {

@@ -8,7 +8,7 @@ use evergate_ike::{
     sa::SaCommand,
 };
 use evergate_model::{SaId, UnixMillis};
-use evergate_state::{SaKey, State};
+use evergate_state::{SaKey, State, Topic};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let tell = async {
         let mut told = BTreeSet::new();
-        let mut applied = service.applied();
+        let mut applied = service.follow(Topic::Sas);
         let mut asked = BTreeSet::new();
         loop {
             applied.mark_unchanged();

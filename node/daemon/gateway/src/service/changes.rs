@@ -2,7 +2,7 @@
 
 use super::GatewayService;
 use evergate_model::UnixMillis;
-use evergate_state::State;
+use evergate_state::{State, Topic};
 use std::{future::pending, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +21,7 @@ impl GatewayService {
         deadline: Option<UnixMillis>,
         mut is_met: impl FnMut(&State) -> bool,
     ) {
-        let mut applied = self.applied();
+        let mut applied = self.follow(Topic::Entries);
         loop {
             applied.mark_unchanged();
             // An entry can also set the clock forward.

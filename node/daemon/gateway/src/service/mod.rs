@@ -43,7 +43,7 @@ use evergate_ike::{
     sa::{self, IvCounter},
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, Transport};
-use evergate_state::{Command, Outcome, SecretPurpose, State};
+use evergate_state::{Command, Outcome, SecretPurpose, State, Topic};
 use futures::future::BoxFuture;
 use std::{
     io,
@@ -63,8 +63,8 @@ pub trait Process: Send + Sync {
     /// [changes](State::changes).
     fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()>;
 
-    /// Changes whenever the log has applied an entry.
-    fn applied(&self) -> watch::Receiver<u64>;
+    /// Changes after each entry that may have changed a topic.
+    fn follow(&self, topic: Topic) -> watch::Receiver<u64>;
 
     /// False while the process forwards although it can commit nothing.
     fn can_commit(&self) -> watch::Receiver<bool>;
@@ -222,9 +222,9 @@ impl GatewayService {
         self.parts.gateway_name(self.gateway)
     }
 
-    /// Changes whenever the log has applied an entry.
-    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
-        self.parts.process.applied()
+    /// Changes after each entry that may have changed a topic.
+    pub(crate) fn follow(&self, topic: Topic) -> watch::Receiver<u64> {
+        self.parts.process.follow(topic)
     }
 
     /// Commits a report whose outcome needs no action. Returns false if the log has failed, and the

@@ -12,7 +12,7 @@ use evergate_ike::{
     crypto::Group, identity::Identity, policy::AddressTerms, record::Phase, sa::Question,
 };
 use evergate_model::SaId;
-use evergate_state::{CONTEST_WAIT, Command, Outcome, State};
+use evergate_state::{CONTEST_WAIT, Command, Outcome, State, Topic};
 use futures::FutureExt;
 use std::{
     future::ready,
@@ -204,7 +204,7 @@ fn is_open(state: &State, sa: SaId) -> bool {
 
 /// Waits until these SAs have ended, or the log has stopped.
 async fn ended(service: &GatewayService, sas: &[SaId]) {
-    let mut applied = service.applied();
+    let mut applied = service.follow(Topic::Sas);
     let any_is_open = |state: &State| sas.iter().any(|sa| is_open(state, *sa));
     while service.parts.log.read(any_is_open) && applied.changed().await.is_ok() {}
 }

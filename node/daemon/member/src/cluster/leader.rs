@@ -1,13 +1,13 @@
 //! The leader's duties: carries out what its [`Leadership`] decides on leases and gateways.
 
 use super::{
-    CoordinationError, Coordinator, MemberContext,
+    Coordinator, MemberContext,
     lease::at,
     message::{LeaderRequest, decode, encode},
     now,
     timeline::Assignment,
 };
-use crate::gateways::Gateways;
+use crate::{error::CoordinationError, gateways::Gateways};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
@@ -18,7 +18,7 @@ use evergate_ownership::{
     placement::{PlacementAction, UplinkHealth},
     survey::Verdicts,
 };
-use evergate_state::{Command, Outcome, Owner, State};
+use evergate_state::{Command, Outcome, Owner, State, Topic};
 use evergate_sync::{Mutex, MutexGuard};
 use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -217,18 +217,15 @@ type Assigned = BoxFuture<'static, (Vec<(GatewayId, u32)>, bool)>;
 
 /// Performs the leader's duties whenever this member leads, until cancelled.
 pub(super) async fn run(context: MemberContext, rebalance: bool, stop: CancellationToken) {
-    let MemberContext {
-        coordinator,
-        replica,
-        ..
-    } = context;
+    let replica = context.replica.clone();
+    let coordinator = context.coordinator;
     let mut leader = coordinator.cluster.leader();
     let mut assigned: FuturesUnordered<Assigned> = FuturesUnordered::new();
     // Time of the next check.
     let mut next = None;
     // Time of the next check if no entry is applied until then.
     let mut idle_until = None;
-    let mut applied = replica.applied();
+    let mut applied = replica.follow(Topic::Entries);
     // The term that waits for its first commit, and since when.
     let mut waiting = None;
     loop {

@@ -1,6 +1,6 @@
 //! Lease messages between members and the leader.
 
-use super::CoordinationError;
+use crate::error::CoordinationError;
 use evergate_model::{GatewayId, wire};
 use evergate_ownership::{lease::RenewalRequest, placement::UplinkHealth, survey::Verdicts};
 use evergate_state::Owner;

@@ -13,7 +13,6 @@
 //! - `timeline`: times the phases of takeovers and handovers.
 
 mod deaths;
-mod error;
 mod handover;
 mod leader;
 mod lease;
@@ -24,9 +23,10 @@ mod realtime;
 mod supervisor;
 mod timeline;
 
-use crate::certificate_periods::CertificatePeriods;
 use crate::{
+    certificate_periods::CertificatePeriods,
     decorator::PartDecorator,
+    error::CoordinationError,
     gateways::Gateways,
     health::Health,
     machine::Machine,
@@ -35,15 +35,16 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use deaths::Deaths;
-pub use error::CoordinationError;
 use evergate_catalog::log;
 use evergate_cluster::{
     Owners, Replica,
     raft::{Cluster, JoinConfig, RaftConfig},
 };
 use evergate_config::{ClusterConfig, MemberTable};
-use evergate_gateway::clock::ClusterClock;
-use evergate_gateway::{service::GatewayService, takeover::standby::WarmStandby};
+use evergate_gateway::{
+    clock::ClusterClock, service::GatewayService, takeover::standby::WarmStandby,
+};
+use evergate_handle::MemberHandle;
 use evergate_host::{boot_time, drift::DriftTracker};
 use evergate_ike::policy::GatewayConfig;
 use evergate_interconnect::{TokenError, enrolment::Invitation};
@@ -60,6 +61,7 @@ pub use quorum::{ADVICE, Quorum};
 pub use realtime::Realtime;
 use std::{
     io,
+    ops::Deref,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -71,19 +73,71 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// Timeout for an operator's request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The components needed to serve this process's virtual gateways.
+/// The gateways of a member and its place in the cluster. Code that needs only the replicated state
+/// takes the [`MemberHandle`].
 #[derive(Clone)]
-pub(crate) struct MemberContext {
+pub struct MemberContext {
+    /// The replicated state, the time and the tasks.
+    pub handle: Arc<MemberHandle>,
     /// Membership in the cluster, which may have a single member.
-    pub(crate) coordinator: Arc<Coordinator>,
+    pub coordinator: Arc<Coordinator>,
     /// The served gateways.
-    pub(crate) gateways: Arc<Gateways>,
-    /// The replicated state.
-    pub(crate) replica: Replica,
+    pub gateways: Arc<Gateways>,
     /// Tracks outside changes to our kernel configuration.
-    pub(crate) drift: Arc<DriftTracker>,
+    pub drift: Arc<DriftTracker>,
     /// Whether anything may be served.
-    pub(crate) health: Health,
+    pub health: Health,
+}
+
+evergate_sync::send_and_sync!(MemberContext {
+    handle,
+    coordinator,
+    gateways,
+    drift,
+    health
+});
+
+impl Deref for MemberContext {
+    type Target = MemberHandle;
+
+    fn deref(&self) -> &MemberHandle {
+        &self.handle
+    }
+}
+
+impl MemberContext {
+    pub(crate) fn new(
+        replica: Replica,
+        coordinator: Arc<Coordinator>,
+        gateways: Gateways,
+        health: Health,
+    ) -> Self {
+        let parts = &gateways.parts;
+        let is_healthy = {
+            let coordinator = Arc::clone(&coordinator);
+            let health = health.clone();
+            move || coordinator.quorum.lost_for().is_none() && !health.has_failed()
+        };
+        let handle = MemberHandle {
+            name: coordinator.me.member.clone(),
+            me: coordinator.me.clone(),
+            replica,
+            log: parts.log.clone(),
+            clock: Arc::clone(&parts.local.clock),
+            served: gateways.served(),
+            is_healthy: Box::new(is_healthy),
+            shared_addresses: parts.admission.shared_addresses().to_vec(),
+            stopping: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        };
+        Self {
+            handle: Arc::new(handle),
+            coordinator,
+            gateways: Arc::new(gateways),
+            drift: Arc::default(),
+            health,
+        }
+    }
 }
 
 /// A process's membership in its cluster.
@@ -159,6 +213,11 @@ impl Coordinator {
     /// Signals that this host's addresses changed, so gateway addresses may need restoring.
     pub(crate) fn look_at_addresses(&self) {
         self.supervisor.send(SupervisorMessage::AddressesChanged);
+    }
+
+    /// Signals that the tables for translation and pools may need restoring.
+    pub(crate) fn look_at_tables(&self) {
+        self.supervisor.send(SupervisorMessage::TablesChanged);
     }
 
     /// Signals that a condition of [`Self::volunteers`] has changed, other than the replicated

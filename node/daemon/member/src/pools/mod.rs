@@ -12,7 +12,7 @@ mod socket;
 pub use answer::DhcpAnswer;
 pub(crate) use relay::DhcpRelay;
 
-use crate::{gateways::Gateways, running::RunningMember};
+use crate::{cluster::MemberContext, gateways::Gateways};
 use evergate_catalog::log;
 use evergate_ike::{policy::Pool, record::Record};
 use evergate_state::State;
@@ -24,7 +24,7 @@ use tokio::time::sleep;
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Starts both services. Each has its sockets only while a pool needs it.
-pub(crate) fn serve(member: &RunningMember, tun: &str) {
+pub(crate) fn serve(member: &MemberContext, tun: &str) {
     let gateways = Arc::clone(&member.gateways);
     let replica = member.replica.clone();
     let proxy = async move {

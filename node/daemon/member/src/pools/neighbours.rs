@@ -14,6 +14,7 @@ use evergate_ike::{
     record::Record,
 };
 use evergate_model::SaId;
+use evergate_state::Topic;
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -88,7 +89,7 @@ pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Resul
         due: BTreeMap::new(),
         paused_until: Instant::now(),
     };
-    let mut applied = replica.applied();
+    let mut applied = replica.follow(Topic::Sas);
     let mut served = gateways.served();
     let mut refresh = interval(REFRESH);
     refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -18,7 +18,7 @@ use evergate_radius::{
     Attribute, Code, Datagram, Listener, Packet, PacketError,
     dynamic::{Changes, Criterion, ErrorCause, Request, respond},
 };
-use evergate_state::{Command, ORDER_WINDOW, SessionKey, SessionOrder, SessionTerms, State};
+use evergate_state::{AuthorizationChange, Command, ORDER_WINDOW, SessionKey, SessionTerms, State};
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -318,7 +318,7 @@ async fn carry_out(
         return Ok(Err(ErrorCause::NasIdentificationMismatch));
     }
     if log.read(|state| state.order_result(&id)).is_none() {
-        let order = SessionOrder {
+        let order = AuthorizationChange {
             id,
             sessions: log.read(|state| matching(state, groups, &request.criteria)),
             terms: request.changes.map(terms),

@@ -9,7 +9,7 @@ use evergate_ike::{
     record::{AnyPhase, Record},
 };
 use evergate_model::{Lane, SaId, TcpEnd, Transport};
-use evergate_state::State;
+use evergate_state::{State, Topic};
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -39,7 +39,7 @@ struct Follower {
 /// Follows the state for as long as the future is polled. Nothing is listed unless `lists`.
 pub(super) async fn run(context: MemberContext, lists: bool) {
     let gateways = &*context.gateways;
-    let mut applied = context.replica.applied();
+    let mut applied = context.replica.follow(Topic::Sas);
     let mut follower = Follower::default();
     loop {
         applied.mark_unchanged();

@@ -4,10 +4,7 @@ use super::{
     Stage,
     wire::{self, RelayHeader},
 };
-use crate::{
-    cluster::{CoordinationError, MemberContext},
-    gateways::Gateways,
-};
+use crate::{cluster::MemberContext, error::CoordinationError, gateways::Gateways};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_dataplane::{Directory, HeldPacket, PlaneEvent};

@@ -4,10 +4,11 @@ use super::{
     Destination, Stage,
     wire::{self, RelayHeader},
 };
-use crate::cluster::{CoordinationError, MemberContext};
+use crate::{cluster::MemberContext, error::CoordinationError};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_dataplane::Hold;
+use evergate_state::Topic;
 use evergate_tasks::Task;
 use futures::{
     FutureExt,
@@ -132,7 +133,7 @@ impl Sender {
 
     /// Resolves once the receiver is another one.
     async fn replaced(context: &MemberContext, destination: &Destination, receiver: &Receiver) {
-        let mut applied = context.replica.applied();
+        let mut applied = context.replica.follow(Topic::Cluster);
         while Self::receiver(context, destination).0 == *receiver {
             if applied.changed().await.is_err() {
                 pending::<()>().await;

@@ -1,8 +1,10 @@
 //! The messages of a relay stream. Release 0.1.0 reads all of them but the variants that need
 //! format version 2.
 
-use crate::cluster::CoordinationError;
-use crate::cluster::message::{decode, encode};
+use crate::{
+    cluster::message::{decode, encode},
+    error::CoordinationError,
+};
 use bytes::Bytes;
 use evergate_dataplane::{DatagramKind, HeldPacket, OuterDatagram, PlaneEvent};
 use evergate_model::{GatewayId, InterfaceId, Lane, TcpEnd};

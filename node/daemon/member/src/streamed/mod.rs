@@ -21,7 +21,7 @@ mod worker;
 pub use edges::RecentEdges;
 pub use topic::Kind;
 
-use crate::cluster::CoordinationError;
+use crate::error::CoordinationError;
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::HandlerRefusal};
@@ -45,7 +45,7 @@ use tokio::{
     time::timeout,
 };
 use topic::Topic;
-use worker::Order;
+use worker::WorkerCommand;
 
 evergate_catalog::limits! {
     /// Time for which changes of streamed state are collected before they are sent. A takeover may
@@ -81,7 +81,7 @@ struct TopicHandle {
     kind: Kind,
     /// Orders come from changes of ownership, and from members that connect, which pause between
     /// attempts. None may be lost.
-    orders: mpsc::UnboundedSender<Order>,
+    commands: mpsc::UnboundedSender<WorkerCommand>,
     status: Arc<Mutex<StreamStatus>>,
     started: Instant,
 }
@@ -128,7 +128,7 @@ impl Streams {
             all.push(TopicHandle::start(|_| flows, replica));
         }
         if let Some(recent) = edges {
-            let topic = |orders: &_| Ok(edges::Edges::new(recent, orders));
+            let topic = |commands: &_| Ok(edges::Edges::new(recent, commands));
             all.push(TopicHandle::start(topic, replica));
         }
         let streams = Self(all.into());
@@ -162,42 +162,44 @@ impl Streams {
     /// Makes this process the source of a gateway's state. The returned future completes when the
     /// kernel has the predecessor's state, or after a time limit.
     pub(crate) fn acquire(&self, gateway: GatewayId, epoch: u32) -> BoxFuture<'static, ()> {
-        self.ask(READY_TIMEOUT, |done| Order::Acquire(gateway, epoch, done))
+        self.ask(READY_TIMEOUT, |done| {
+            WorkerCommand::Acquire(gateway, epoch, done)
+        })
     }
 
     /// Reports that a gateway has its addresses, and sends.
     pub(crate) fn serve(&self, gateway: GatewayId) {
-        self.tell(|| Order::Serve(gateway));
+        self.tell(|| WorkerCommand::Serve(gateway));
     }
 
     /// Sends all changes now. The returned future completes when a member has them in its kernel,
     /// when that member refuses them, or after the time limit.
     pub(crate) fn flush(&self, to: &str, limit: Duration) -> BoxFuture<'static, ()> {
-        self.ask(limit, |done| Order::Flush(to.to_owned(), done))
+        self.ask(limit, |done| WorkerCommand::Flush(to.to_owned(), done))
     }
 
     /// Stops being the source of a gateway's state.
     pub(crate) fn release(&self, gateway: GatewayId) {
-        self.tell(|| Order::Release(gateway));
+        self.tell(|| WorkerCommand::Release(gateway));
     }
 
-    fn tell(&self, mut order: impl FnMut() -> Order) {
+    fn tell(&self, mut command: impl FnMut() -> WorkerCommand) {
         for topic in self.0.iter() {
             // A topic without a thread has reported that.
-            let _ = topic.orders.send(order());
+            let _ = topic.commands.send(command());
         }
     }
 
     fn ask(
         &self,
         limit: Duration,
-        order: impl Fn(oneshot::Sender<()>) -> Order,
+        command: impl Fn(oneshot::Sender<()>) -> WorkerCommand,
     ) -> BoxFuture<'static, ()> {
         let mut answers = Vec::new();
         self.tell(|| {
             let (done, answer) = oneshot::channel();
             answers.push(answer);
-            order(done)
+            command(done)
         });
         let all = timeout(limit, join_all(answers));
         Box::pin(async move { drop(all.await) })
@@ -214,10 +216,10 @@ impl Streams {
         let topic = self.0.iter().find(|topic| topic.kind == kind);
         let topic = topic.ok_or("it has conntrack_sync = false")?;
         let (answers, mut receiver) = mpsc::channel(1);
-        let order = Order::Receive(from, messages, answers);
+        let command = WorkerCommand::Receive(from, messages, answers);
         topic
-            .orders
-            .send(order)
+            .commands
+            .send(command)
             .map_err(|_| "it cannot replicate them: see its log")?;
         Ok(futures::stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
     }
@@ -225,13 +227,13 @@ impl Streams {
 
 impl TopicHandle {
     fn start<T: Topic>(
-        topic: impl FnOnce(&mpsc::UnboundedSender<Order>) -> io::Result<T>,
+        topic: impl FnOnce(&mpsc::UnboundedSender<WorkerCommand>) -> io::Result<T>,
         replica: &Replica,
     ) -> Self {
-        let (orders, receiver) = mpsc::unbounded_channel();
+        let (commands, receiver) = mpsc::unbounded_channel();
         let status = Arc::<Mutex<StreamStatus>>::default();
         let spawn = |topic| worker::spawn(topic, replica.clone(), receiver, Arc::clone(&status));
-        if let Err(error) = topic(&orders).and_then(spawn) {
+        if let Err(error) = topic(&commands).and_then(spawn) {
             let kind = T::KIND.label();
             let text = format!("this member cannot replicate {kind}: {error}");
             log!(StreamIncomplete, kind, "{text}");
@@ -239,7 +241,7 @@ impl TopicHandle {
         }
         Self {
             kind: T::KIND,
-            orders,
+            commands,
             status,
             started: Instant::now(),
         }

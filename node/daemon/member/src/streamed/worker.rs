@@ -53,8 +53,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The most calls of [`Topic::catch_up`] before a flush. Notifications may never stop coming.
 const LAST_READS: usize = 64;
 
-/// An order to a topic's thread. The senders of a reply are dropped when the order is done.
-pub(super) enum Order {
+/// A command to a topic's thread. The senders of a reply are dropped when the command is done.
+pub(super) enum WorkerCommand {
     /// This process owns a gateway in an epoch.
     Acquire(GatewayId, u32, oneshot::Sender<()>),
     Serve(GatewayId),
@@ -103,7 +103,7 @@ struct Worker<T: Topic> {
 pub(super) fn spawn<T: Topic>(
     topic: T,
     replica: Replica,
-    orders: mpsc::UnboundedReceiver<Order>,
+    commands: mpsc::UnboundedReceiver<WorkerCommand>,
     status: Arc<Mutex<StreamStatus>>,
 ) -> io::Result<()> {
     let notifications = topic.notifications().map(|fd| fd.try_clone_to_owned());
@@ -125,7 +125,7 @@ pub(super) fn spawn<T: Topic>(
         LocalSet::new().block_on(&runtime, async {
             Task::essential("streamed-state").spawn_local(Rc::clone(&worker).work(notifications));
             Task::essential("streamed-state").spawn_local(Rc::clone(&worker).follow_state());
-            worker.obey(orders).await;
+            worker.obey(commands).await;
         });
     };
     let name = format!("evergate-{}", T::KIND.label());
@@ -136,17 +136,17 @@ pub(super) fn spawn<T: Topic>(
 }
 
 impl<T: Topic> Worker<T> {
-    async fn obey(self: Rc<Self>, mut orders: mpsc::UnboundedReceiver<Order>) {
+    async fn obey(self: Rc<Self>, mut commands: mpsc::UnboundedReceiver<WorkerCommand>) {
         // A member's new stream ends its old one, whose messages are older.
         let mut receivers = BTreeMap::new();
-        while let Some(order) = orders.recv().await {
-            match order {
-                Order::Acquire(gateway, epoch, done) => self.acquire(gateway, epoch, done),
-                Order::Serve(gateway) => self.store.borrow_mut().serve(gateway),
-                Order::Release(gateway) => self.store.borrow_mut().release(gateway),
-                Order::Flush(member, done) => self.flush(&member, done),
-                Order::Confirm(done) => self.confirm(done),
-                Order::Receive(from, messages, answers) => {
+        while let Some(command) = commands.recv().await {
+            match command {
+                WorkerCommand::Acquire(gateway, epoch, done) => self.acquire(gateway, epoch, done),
+                WorkerCommand::Serve(gateway) => self.store.borrow_mut().serve(gateway),
+                WorkerCommand::Release(gateway) => self.store.borrow_mut().release(gateway),
+                WorkerCommand::Flush(member, done) => self.flush(&member, done),
+                WorkerCommand::Confirm(done) => self.confirm(done),
+                WorkerCommand::Receive(from, messages, answers) => {
                     let task = Task::contained("streamed-state")
                         .spawn_local(Rc::clone(&self).receive(messages, answers));
                     receivers.insert(from, AbortOnDropHandle::new(task));
@@ -189,7 +189,7 @@ impl<T: Topic> Worker<T> {
 
     /// Keeps up with the members and the gateways.
     async fn follow_state(self: Rc<Self>) {
-        let mut applied = self.replica.applied();
+        let mut applied = self.replica.follow(evergate_state::Topic::Sas);
         while applied.changed().await.is_ok() {
             let gateways = self.replica.read(|state| state.policy().gateway_ids());
             self.store.borrow_mut().keep_only(&gateways);

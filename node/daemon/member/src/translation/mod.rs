@@ -17,16 +17,8 @@ use evergate_host::{
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use peers::PeerTracker;
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc};
 use wanted::DeviceOf;
-
-/// Interval between checks for a table that another program removed. A subscriber to the
-/// notifications of nf_tables would be woken by every refresh of the dead-man switch.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The tables for forwarded gateways, masquerading, NAT in tunnels and pools.
 pub(crate) struct Translation {
@@ -47,7 +39,8 @@ pub(crate) struct Translation {
     /// The ports at which the data plane receives.
     ports: IkePorts,
     tcp_port: u16,
-    checked: Instant,
+    /// Whether another program has removed a table that is not back yet.
+    was_gone: bool,
 }
 
 impl Translation {
@@ -78,7 +71,7 @@ impl Translation {
                 nat: member.nat_port,
             },
             tcp_port: member.tcp_port,
-            checked: Instant::now(),
+            was_gone: false,
         };
         // No gateway is served yet, so none of their addresses is needed.
         translation.derive_from_policy(policy, &mut |_, _| None);
@@ -110,26 +103,17 @@ impl Translation {
             self.derive_from_pools(policy);
         }
         self.masquerade.set_served(served);
-        let mut was_gone = false;
-        if self.checked.elapsed() >= CHECK_INTERVAL {
-            self.checked = Instant::now();
-            was_gone = self.nat.notice_loss()
-                | self.masquerade.notice_loss()
-                | self.tunnel_nat.notice_loss()
-                | self.pool_rules.notice_loss();
-            self.is_current &= !was_gone;
-        }
-        self.apply(policy, epochs).map(|()| was_gone)
+        self.apply(policy, epochs)?;
+        Ok(std::mem::take(&mut self.was_gone))
     }
 
-    /// See [`AddressManager::next_check`](crate::machine::AddressManager::next_check).
-    pub(crate) fn next_check(&self) -> Option<Instant> {
-        let policy = self.policy.as_ref()?;
-        let has_tables = policy.gateways.iter().any(|g| g.forwarded.is_some())
-            || self.masquerades(policy)
-            || !self.translations.is_empty()
-            || self.treatment.needs_rules();
-        has_tables.then(|| self.checked + CHECK_INTERVAL)
+    /// See [`AddressManager::check_tables`](crate::machine::AddressManager::check_tables).
+    pub(crate) fn check_tables(&mut self) {
+        self.was_gone |= self.nat.notice_loss()
+            | self.masquerade.notice_loss()
+            | self.tunnel_nat.notice_loss()
+            | self.pool_rules.notice_loss();
+        self.is_current &= !self.was_gone;
     }
 
     fn derive_from_policy(&mut self, policy: &Policy, device_of: DeviceOf<'_>) {

@@ -5,7 +5,7 @@ use evergate_host::{
     AddressUse, Announcer, AssignedAddress, ConflictSocket, device_with, host_links,
 };
 use evergate_ike::policy::Policy;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use std::{
     iter, thread,
     time::{Duration, Instant},
@@ -25,7 +25,7 @@ const ANSWER_TIME: Duration = Duration::from_millis(50);
 pub(super) struct AddressChecks(Option<Instant>);
 
 impl AddressChecks {
-    pub(super) fn symptoms(&mut self, node: &RunningMember, policy: &Policy) -> Vec<Symptom> {
+    pub(super) fn symptoms(&mut self, node: &MemberContext, policy: &Policy) -> Vec<Symptom> {
         let mut found = Vec::new();
         if self.0.get_or_insert_with(Instant::now).elapsed() < ADDRESS_CHECK {
             return found;

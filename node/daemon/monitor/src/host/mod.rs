@@ -14,7 +14,7 @@ use evergate_host::{
     packet_path::{Fate, PacketPath, Sample, SampleKind, SampleSettings, logs_traces},
 };
 use evergate_ike::policy::Policy;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use ipnet::IpNet;
 use std::io;
 
@@ -112,7 +112,7 @@ impl Host {
 
     pub(crate) fn round(
         &mut self,
-        node: &RunningMember,
+        node: &MemberContext,
         policy: &Policy,
         suspects: &[IpNet],
     ) -> HostRound {

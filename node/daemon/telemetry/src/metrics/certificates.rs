@@ -6,7 +6,7 @@ use evergate_ike::{
     certificate::Certificate,
     policy::{Connection, Policy, PublicCredential, RemoteAuth},
 };
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,7 @@ impl Certificates {
     pub(super) fn write(
         &mut self,
         writer: &mut MetricWriter<'_>,
-        member: &RunningMember,
+        member: &MemberContext,
         policy: &Arc<Policy>,
     ) -> fmt::Result {
         if !self.policy.ptr_eq(&Arc::downgrade(policy)) {

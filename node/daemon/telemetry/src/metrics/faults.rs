@@ -2,10 +2,10 @@
 
 use super::writer::MetricWriter;
 use evergate_cluster::raft::CopyKind;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use std::{fmt, time::Duration};
 
-pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
+pub(super) fn write(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
     let copies = member.coordinator.cluster.copies();
     let copies = copies.iter().map(|(name, kind)| {
         let kind = match kind {

@@ -1,14 +1,14 @@
 //! What the member's monitor observes.
 
 use super::writer::MetricWriter;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use evergate_monitor::{AlertKind, Monitor};
 use evergate_proto::admin::TrafficState;
 use std::fmt;
 
 pub(super) fn write(
     writer: &mut MetricWriter<'_>,
-    member: &RunningMember,
+    member: &MemberContext,
     monitor: &Monitor,
 ) -> fmt::Result {
     let observed = monitor.observed(member, &Default::default());

@@ -1,10 +1,10 @@
 //! Metrics of the packets that members relay to each other, and of the SAs that follow them.
 
 use super::writer::MetricWriter;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use std::fmt;
 
-pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
+pub(super) fn write(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
     let gateways = &member.gateways;
     let counts = gateways.relay_counts();
     let directions = [("sent", counts.sent), ("received", counts.received)];

@@ -1,11 +1,11 @@
 //! The counters that a member keeps anyway: traffic, drops, failures and redirects.
 
 use super::writer::MetricWriter;
-use evergate_member::running::RunningMember;
+use evergate_member::cluster::MemberContext;
 use std::{fmt, sync::atomic::Ordering};
 
 /// The packets of each interface that is configured for the fast path.
-fn fast_path(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
+fn fast_path(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
     let all = member.gateways.parts.plane.fast_path();
     let mut series = Vec::new();
     for status in &all {
@@ -20,7 +20,7 @@ fn fast_path(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Resu
     writer.counters("fast_path_packets", help, series)
 }
 
-pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
+pub(super) fn write(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
     let parts = &member.gateways.parts;
     let totals = parts.plane.totals();
     let both = |inbound, outbound| {

@@ -13,8 +13,8 @@ use crate::TelemetryError;
 use evergate_config::OtlpEndpoint;
 use evergate_gateway::events::trace::TARGET;
 use evergate_handle::connect_by_policy;
+use evergate_http::grpc::{self, Connection, Dial};
 use exporter::Exporter;
-use hyper_util::rt::TokioIo;
 use opentelemetry::{KeyValue, trace::TracerProvider};
 use opentelemetry_otlp::{RetryPolicy, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::{
@@ -117,9 +117,9 @@ fn channel(collector: &OtlpEndpoint) -> Result<Channel, TelemetryError> {
         .http2_keep_alive_interval(10 * EXPORT_TIMEOUT)
         .keep_alive_timeout(EXPORT_TIMEOUT);
     let collector = collector.clone();
-    let connector = tower::service_fn(move |_| {
+    let dial: Dial = Box::new(move || {
         let OtlpEndpoint { host, port } = collector.clone();
-        async move { connect_by_policy((&host, port)).await.map(TokioIo::new) }
+        Box::pin(async move { connect_by_policy((&host, port)).await.map(Connection::new) })
     });
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Ok(grpc::connect_lazily(&endpoint, dial))
 }

@@ -1,8 +1,12 @@
 //! Access rules and quotas: what a user may reach through a connection with `access_rules`, and how
 //! much. Rules only allow, so their order does not matter, and the loss of a group adds nothing.
 
-use super::{OidcProvider, Policy, Portal, Principal, Source};
-use evergate_model::{UnixMillis, selector::TrafficSelector};
+use super::{Policy, Principal, Source};
+use evergate_model::{
+    UnixMillis,
+    portal::{OidcProvider, Portal},
+    selector::TrafficSelector,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize, Serializer};
 use std::{

@@ -26,7 +26,7 @@ pub struct User {
 impl User {
     /// A digest of the entry, which changes with any of its parts.
     pub fn digest(&self) -> Secret {
-        crate::sa::digest_of(self)
+        crate::encoding::digest_of(self)
     }
 }
 

@@ -88,7 +88,6 @@ pub use init_client::initiate;
 pub use mobike::{PathCandidates, knows_our_addresses};
 pub use reauthorization::{Judge, Loss, Users, Withdrawal};
 pub use redirect::{BadRedirect, NotRedirectable, RedirectPlace, gateway::redirect_init};
-pub(crate) use resumption::digest_of;
 pub use resumption::{MemoryTickets, TicketError, TicketStore};
 pub use runtime::{IkeSa, IvCounter, SILENCE};
 pub use silence::Hearing;

@@ -13,9 +13,10 @@ use super::{
 use crate::{context::ReplicaContext, entry, plaintext::Plaintext};
 use bytes::Bytes;
 use evergate_catalog::log;
-use evergate_state::{Entry, FormatVersion, KeyId, Outcome, SnapshotError, State};
+use evergate_state::{Entry, FormatVersion, KeyId, Outcome, SnapshotError, State, Topic};
+use evergate_store as store;
 use evergate_store::{
-    self as store, StoreError,
+    StoreError,
     seal::{BlobKind, Sealer},
 };
 use evergate_sync::{Mutex, MutexGuard};
@@ -326,12 +327,23 @@ impl StateMachine {
         }
         self.head = head;
         self.bytes = 0;
-        self.announce();
+        self.announce(true);
     }
 
-    fn announce(&self) {
+    /// Wakes the tasks whose topic has changed. A snapshot, a new term and a new membership concern
+    /// all topics.
+    fn announce(&self, concerns_all: bool) {
         let next = self.head.applied.as_ref().map_or(0, |id| id.index + 1);
-        self.shared.applied.send_replace(next);
+        let mut versions = self
+            .shared
+            .read(|state| Topic::ALL.map(|topic| state.version_of(topic)));
+        versions[Topic::Entries as usize] = next;
+        // `Entries` goes first: whoever wakes must find the entry counted as applied.
+        for (topic, version) in self.shared.topics.iter().zip(versions).rev() {
+            topic.send_if_modified(|known| {
+                std::mem::replace(known, version) != version || concerns_all
+            });
+        }
     }
 
     /// Whether a batch is the next one of its proposer. All members decide alike.
@@ -467,6 +479,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 yield_now().await;
             }
             let mut own = None;
+            let concerns_all = !matches!(entry.payload, EntryPayload::Normal(_));
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(_) if self.snapshots.is_keyless => {}
@@ -489,7 +502,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
             }
             self.head.applied = Some(entry.log_id);
-            self.announce();
+            self.announce(concerns_all);
             // A proposer that has its outcome must find its entry counted as applied.
             if let Some((number, outcomes)) = own {
                 self.own.window.applied(number, outcomes);

@@ -7,7 +7,7 @@
 use super::{Cluster, ClusterError, MemberStatus, cluster::is_pair};
 use crate::Replica;
 use evergate_catalog::log;
-use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Owner};
+use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Owner, Topic};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -26,7 +26,7 @@ impl Replica {
     /// stop before that would leave the other member without a majority.
     pub async fn await_partner(&self) {
         let cluster = self.cluster();
-        let mut applied = self.applied();
+        let mut applied = self.follow(Topic::Entries);
         let members = cluster.members();
         let is_coming = |m: &MemberStatus| {
             m.answers()

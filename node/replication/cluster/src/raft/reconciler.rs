@@ -13,7 +13,7 @@ use super::{
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
 use evergate_ownership::election::MAX_VOTERS;
-use evergate_state::{Command, Enrolment, EnrolmentStage, State};
+use evergate_state::{Command, Enrolment, EnrolmentStage, State, Topic};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -250,7 +250,7 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
     let mut period = time::interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut learners: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    let mut applied = shared.applied.subscribe();
+    let mut applied = shared.follow(Topic::Entries);
     let mut server = cluster.0.raft.server_metrics();
     let mut reports = cluster.0.key_reports.subscribe();
     let mut calm_passes = 0;

@@ -2,7 +2,7 @@
 
 use super::machine::Raft;
 use crate::context::ReplicaContext;
-use evergate_state::{KeyId, State};
+use evergate_state::{KeyId, State, Topic};
 use evergate_store::keys_in_use::ResealStep;
 use openraft::async_runtime::WatchReceiver as _;
 use std::{sync::Arc, time::Duration};
@@ -22,7 +22,7 @@ pub(super) fn needed(raft: &Raft, shared: &ReplicaContext) -> Vec<KeyId> {
 pub(super) async fn reseal(raft: Raft, shared: Arc<ReplicaContext>) {
     let mut look = time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut applied = shared.applied.subscribe();
+    let mut applied = shared.follow(Topic::Entries);
     let mut is_done = false;
     loop {
         if std::mem::take(&mut is_done) {

@@ -16,6 +16,7 @@ use evergate_ike::{
 };
 use evergate_model::{
     GatewayId, HeaderPolicy, HwOffload, IptfsSettings, Mark, Marks, Secret, UnixMillis,
+    portal::*,
     selector::{SelectorTemplate, TrafficSelector},
 };
 use ipnet::IpNet;

@@ -4,11 +4,11 @@
 //! user is disabled. Whatever works only once is used up in the apply step, and therefore once in
 //! the whole cluster. Tokens are kept as their SHA-256.
 
-mod orders;
+mod commands;
 mod rules;
 mod standing;
 
-pub use orders::{PeopleCommand, SignInProof, SignInRefusal};
+pub use commands::{PeopleCommand, SignInProof, SignInRefusal};
 pub use rules::RuleCompiler;
 pub use standing::{AccessLimits, PeerAccess, PeerAttributes, Restriction};
 
@@ -17,9 +17,11 @@ use crate::{
     limits::{MAX_WRONG_CODES, WRONG_CODE_INTERVAL},
     state::State,
 };
-use evergate_ike::policy::{AccessPolicy, Portal};
-use evergate_ike::{policy::user_identity, record::Record};
-use evergate_model::{Secret, UnixMillis};
+use evergate_ike::{
+    policy::{AccessPolicy, user_identity},
+    record::Record,
+};
+use evergate_model::{Secret, UnixMillis, portal::Portal};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -72,23 +72,23 @@ impl RuleCompiler {
     }
 
     /// The rights of a peer, without a rate limit.
-    pub fn rights(&mut self, applicant: &PeerAttributes) -> Rights {
-        let PeerAttributes { principal, .. } = applicant;
+    pub fn rights(&mut self, attributes: &PeerAttributes) -> Rights {
+        let PeerAttributes { principal, .. } = attributes;
         let mut rights = Rights {
             principal: format!("{} {}", principal.source, principal.name).into(),
             ..Rights::default()
         };
-        if let Some(Restriction::Barred | Restriction::ShutOut) = applicant.restriction {
+        if let Some(Restriction::Barred | Restriction::ShutOut) = attributes.restriction {
             return rights;
         }
-        let parts = AudiencePart::of(principal, &applicant.groups);
-        let is_restricted = applicant.restriction.is_some();
+        let parts = AudiencePart::of(principal, &attributes.groups);
+        let is_restricted = attributes.restriction.is_some();
         let rules = &self.policy.access.rules;
         // A part that no rule names gets no entry in `lists`, which would grow with the users.
         let audiences = parts
             .filter(|part| rules.naming(part).next().is_some())
             .map(|part| Sharers::Audience(principal.source.clone(), part, is_restricted));
-        let own = Sharers::Connection(applicant.connection.clone(), applicant.leased_dns.clone());
+        let own = Sharers::Connection(attributes.connection.clone(), attributes.leased_dns.clone());
         let all = Vec::from_iter(audiences.chain([own]));
         rights.lists = all.into_iter().filter_map(|s| self.list(s)).collect();
         rights

@@ -52,7 +52,7 @@ pub struct PeerAttributes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAccess<'a> {
     /// What decides the peer's rights.
-    pub applicant: PeerAttributes,
+    pub attributes: PeerAttributes,
     /// See [`AccessLimits::until`].
     pub until: Option<UnixMillis>,
     /// The peer's quota.
@@ -168,7 +168,7 @@ impl State {
         if device.is_some_and(|d| self.device_owner(d).as_ref() != Some(&principal.name)) {
             standing.restriction = Some(Restriction::Barred);
         }
-        let applicant = PeerAttributes {
+        let attributes = PeerAttributes {
             principal,
             groups: groups.to_vec(),
             restriction: standing.restriction,
@@ -177,7 +177,7 @@ impl State {
         };
         let AccessLimits { until, quota, .. } = standing;
         Some(PeerAccess {
-            applicant,
+            attributes,
             until,
             quota,
         })

@@ -32,7 +32,7 @@ pub enum SessionUpdate {
 
 /// A Disconnect or CoA request (RFC 5176), which any member may receive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionOrder {
+pub struct AuthorizationChange {
     /// Identifies the request. A repeated or replayed request has no effect.
     pub id: [u8; 16],
     /// The sessions that the request matches; there may be none.
@@ -96,7 +96,10 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    pub(crate) fn order_sessions(&mut self, order: &SessionOrder) -> Result<Outcome, Refusal> {
+    pub(crate) fn authorize_sessions(
+        &mut self,
+        order: &AuthorizationChange,
+    ) -> Result<Outcome, Refusal> {
         if self.order_result(&order.id).is_some() {
             return Ok(Outcome::Applied);
         }

@@ -12,7 +12,7 @@ mod command;
 mod session;
 
 pub use accepted::AcceptedLogin;
-pub use command::{ORDER_WINDOW, SessionOrder, SessionUpdate};
+pub use command::{AuthorizationChange, ORDER_WINDOW, SessionUpdate};
 pub use session::{AccountingSession, EndCause, SessionStage, SessionTerms, Traffic};
 
 use crate::{apply::RecordBatch, limits::MAX_UNSENT_STOPS, state::State};

@@ -8,8 +8,11 @@ use crate::{
     SignInRefusal::{self, Barred, NameTaken, Spent, TooManyDevices, UnknownDevice},
     State, Subject, WRONG_CODE_INTERVAL,
 };
-use evergate_ike::policy::{Policy, Portal, ProfileSettings, User};
-use evergate_model::{Secret, UnixMillis};
+use evergate_ike::policy::{Policy, User};
+use evergate_model::{
+    Secret, UnixMillis,
+    portal::{Portal, ProfileSettings},
+};
 use std::{sync::Arc, time::Duration};
 
 /// The lifetime of a sign-in, the time that follows it, and the end of links and nonces, in

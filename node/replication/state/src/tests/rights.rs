@@ -67,7 +67,7 @@ fn state() -> State {
     state
 }
 
-fn applicant(state: &State, source: &str, name: &str) -> PeerAttributes {
+fn attributes(state: &State, source: &str, name: &str) -> PeerAttributes {
     let principal = Principal::new(source.parse().unwrap(), name);
     PeerAttributes {
         groups: state.groups_of(&principal).to_vec(),
@@ -99,7 +99,7 @@ fn a_namesake_of_another_source_gets_only_the_rules_for_that_source() {
         ("radius:corp", "PARTNER\\boss", &[0, 1]),
         ("radius:guests", "boss", &[0, 1]),
     ] {
-        let rights = compiler.rights(&applicant(&state, source, name));
+        let rights = compiler.rights(&attributes(&state, source, name));
         assert_eq!(opened(&rights), expected, "{name} of {source}");
     }
 }
@@ -121,7 +121,7 @@ fn a_bar_holds_for_namesakes_and_a_volume_does_not() {
 fn restrictions_and_expiry_take_rules_away() {
     let state = state();
     let mut compiler = RuleCompiler::default();
-    let mut boss = applicant(&state, "local", "boss");
+    let mut boss = attributes(&state, "local", "boss");
     for (at, restriction, expected) in [
         (999, None, &[0, 1, 2, 3][..]),
         (1000, None, &[0, 2, 3]),

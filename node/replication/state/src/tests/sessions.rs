@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    AccountingSession, EndCause, MAX_UNSENT_STOPS, ORDER_WINDOW, Refusal, SessionOrder,
+    AccountingSession, AuthorizationChange, EndCause, MAX_UNSENT_STOPS, ORDER_WINDOW, Refusal,
     SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 use evergate_ike::{
@@ -90,7 +90,7 @@ fn bytes(bytes_in: u64) -> SessionUpdate {
 }
 
 pub(super) fn order(id: u8, seconds_left: Option<u64>) -> Command {
-    Command::OrderSessions(SessionOrder {
+    Command::OrderSessions(AuthorizationChange {
         id: [id; 16],
         sessions: vec![KEY],
         terms: seconds_left.map(|seconds| SessionTerms {

@@ -215,3 +215,33 @@ fn the_history_begins_with_the_second_format() {
     assert_eq!(holdings(&state), [("alice", 2000, None)]);
     assert_eq!(state.holdings_complete_since(), UnixMillis(2000));
 }
+
+#[test]
+fn a_change_wakes_only_the_topics_that_include_it() {
+    use crate::Topic::{self, Entries, People, Sas};
+    let volumes = RecordCommand::AddVolumes {
+        gateway: GW,
+        epoch: 1,
+        number: 1,
+        volumes: Vec::new(),
+    };
+    let reservations = Command::ExtendReservations {
+        gateway: GW,
+        epoch: 1,
+        children: Vec::new(),
+    };
+    for (command, expected) in [
+        (reservations, &[Entries][..]),
+        (Command::Terminate(Vec::new()), &[Sas, Entries]),
+        (order(volumes), &[People, Sas, Entries]),
+        (calendar::set_offset(5, DAY), &Topic::ALL),
+        (Command::nothing(), &Topic::ALL),
+    ] {
+        let before = upgraded();
+        let mut after = before.clone();
+        apply_at(&mut after, DAY, command);
+        let mut woken = Topic::ALL.to_vec();
+        woken.retain(|topic| before.version_of(*topic) != after.version_of(*topic));
+        assert_eq!(woken, expected);
+    }
+}

@@ -2,11 +2,10 @@
 
 use super::{Concern, connections::contains_id};
 use crate::{Severity, https_origin, tables::portal::unusable_connection};
-use evergate_ike::policy::{
-    AccessRule, ConnectMode, Connection, OidcProvider, Policy, Portal, Source,
-};
+use evergate_ike::policy::{AccessRule, Connection, Policy, Source};
 use evergate_model::{
     UnixMillis,
+    portal::{ConnectMode, OidcProvider, Portal},
     selector::{SelectorTemplate, TrafficSelector},
 };
 

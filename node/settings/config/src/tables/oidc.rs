@@ -12,8 +12,10 @@ use crate::{
         texts::{Domain, Issuer, Label, Parameter, Scope, strings, typed},
     },
 };
-use evergate_ike::policy::{Admission, ConsoleGroups, OidcProvider};
-use evergate_model::Secret;
+use evergate_model::{
+    Secret,
+    portal::{Admission, ConsoleGroups, OidcProvider},
+};
 use std::{collections::BTreeSet, ops::Range, path::PathBuf, time::Duration};
 use toml::Spanned;
 use zeroize::Zeroizing;

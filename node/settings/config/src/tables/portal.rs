@@ -7,10 +7,8 @@ use crate::{
     validator::Validator,
     values::texts::{Domain, Host, Label, Origin, Ssid, strings, typed},
 };
-use evergate_ike::policy::{
-    AccessPolicy, Admission, ConnectMode, Connection, EapMethod, OidcProvider, Policy, Portal,
-    ProfileSettings,
-};
+use evergate_ike::policy::{AccessPolicy, Connection, EapMethod, Policy};
+use evergate_model::portal::{Admission, ConnectMode, OidcProvider, Portal, ProfileSettings};
 use std::{ops::Range, time::Duration};
 use toml::Spanned;
 

@@ -5,7 +5,8 @@ use super::{
     algorithms::{ClientAlgorithms, Named},
     plan::{Plan, bare},
 };
-use evergate_ike::{policy::ConnectMode, signature::KeyKind};
+use evergate_ike::signature::KeyKind;
+use evergate_model::portal::ConnectMode;
 use plist::{Dictionary, Value};
 
 const CIPHERS: &[Named] = &[

@@ -16,9 +16,9 @@ pub use client_settings::SettingsError;
 use evergate_ike::{
     certificate::Certificate,
     identity::Identity,
-    policy::ProfileSettings,
     proposal::{EspProposal, IkeProposal},
 };
+use evergate_model::portal::ProfileSettings;
 use ipnet::IpNet;
 use plan::Plan;
 use std::{net::IpAddr, path::PathBuf};

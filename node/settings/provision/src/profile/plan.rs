@@ -7,11 +7,9 @@ use super::{
 use crate::{host_identity, is_host};
 use aws_lc_rs::digest::{SHA256, digest};
 use evergate_ike::{
-    certificate::Certificate,
-    identity::Identity,
-    policy::{ConnectMode, ProfileSettings, user_identity},
-    signature::KeyKind,
+    certificate::Certificate, identity::Identity, policy::user_identity, signature::KeyKind,
 };
+use evergate_model::portal::{ConnectMode, ProfileSettings};
 use ipnet::IpNet;
 
 /// The longest lifetime that Apple's devices accept of a server's certificate.

@@ -6,10 +6,8 @@ use super::{
 };
 use crate::files::pem;
 use base64ct::{Base64, Encoding};
-use evergate_ike::{
-    identity::Identity,
-    policy::{ConnectMode, user_identity},
-};
+use evergate_ike::{identity::Identity, policy::user_identity};
+use evergate_model::portal::ConnectMode;
 use std::net::IpAddr;
 
 /// An identity in strongSwan's syntax, with its type where strongSwan would guess another.

@@ -2,10 +2,8 @@
 //! files.
 
 use super::*;
-use evergate_ike::{
-    policy::ConnectMode,
-    proposal::{default_esp, default_ike},
-};
+use evergate_ike::proposal::{default_esp, default_ike};
+use evergate_model::portal::ConnectMode;
 use evergate_proto::admin::{ClientSettings, LoginMethod};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, date_time_ymd};
 

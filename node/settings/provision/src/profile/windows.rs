@@ -3,7 +3,7 @@
 use super::{ProfileFile, ProfileLogin, algorithms::ClientAlgorithms, plan::Plan};
 use crate::files::base64_lines;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use evergate_ike::policy::ConnectMode;
+use evergate_model::portal::ConnectMode;
 use ipnet::IpNet;
 
 /// AES-GCM comes last for IKE, because Windows 10 is not known to have it there.

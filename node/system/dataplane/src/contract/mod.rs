@@ -219,9 +219,15 @@ pub trait DataPlane: Send + Sync {
         Restored::default()
     }
 
-    /// Cheaply checks for removals that the kernel does not report. If it returns true, call
-    /// [`DataPlane::restore`].
+    /// Whether a change of the kernel's settings has failed, so that [`DataPlane::restore`] is due.
+    /// Makes no system call.
     fn needs_restore(&self) -> bool {
+        false
+    }
+
+    /// Asks the kernel for the plane's nftables tables, and puts that for access rules back at
+    /// once. Returns whether [`DataPlane::restore`] is due for another.
+    fn check_tables(&self) -> bool {
         false
     }
 

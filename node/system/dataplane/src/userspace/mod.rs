@@ -460,6 +460,12 @@ impl DataPlane for Userspace {
 
     fn needs_restore(&self) -> bool {
         self.shared.devices.needs_restore()
+            || self.protection.lock().is_incomplete()
+            || self.guard.lock().is_incomplete()
+    }
+
+    fn check_tables(&self) -> bool {
+        self.shared.devices.is_filter_gone()
             || self.protection.lock().is_leak_filter_gone()
             || self.guard.lock().is_gone()
     }

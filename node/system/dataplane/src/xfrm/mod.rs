@@ -414,8 +414,16 @@ impl DataPlane for Xfrm {
     }
 
     fn needs_restore(&self) -> bool {
-        let is_incomplete = self.interfaces.lock().is_incomplete();
-        is_incomplete || self.protection.lock().is_leak_filter_gone() || self.guard.lock().is_gone()
+        self.interfaces.lock().is_incomplete()
+            || self.protection.lock().is_incomplete()
+            || self.guard.lock().is_incomplete()
+    }
+
+    fn check_tables(&self) -> bool {
+        self.shared.children().restore_rights();
+        self.interfaces.lock().is_filter_gone()
+            || self.protection.lock().is_leak_filter_gone()
+            || self.guard.lock().is_gone()
     }
 
     fn leak_filter_failure(&self) -> Option<String> {

@@ -22,6 +22,8 @@ pub(super) struct RightsFilter {
     is_needed: bool,
     /// A refusal that has cost Child SAs, until it is reported.
     refusal: Option<HostError>,
+    /// Whether another program has removed the table, until that is reported.
+    was_gone: bool,
 }
 
 impl RightsFilter {
@@ -35,6 +37,7 @@ impl RightsFilter {
             exists: false,
             is_needed: false,
             refusal: None,
+            was_gone: false,
         }
     }
 
@@ -114,10 +117,19 @@ impl Children {
         let _ = self.commit_rights();
     }
 
+    /// Puts the table back if another program has removed it.
+    pub(super) fn restore_rights(&mut self) {
+        if self.filter.table.notice_loss() {
+            self.filter.was_gone = true;
+            // `check_rights` reports a refusal.
+            let _ = self.commit_rights();
+        }
+    }
+
     /// See [`DataPlane::check_rights`](crate::DataPlane::check_rights).
     pub(super) fn check_rights(&mut self, is_needed: bool) -> Result<bool, PlaneError> {
         self.filter.is_needed = is_needed;
-        let was_gone = self.filter.table.notice_loss();
+        let was_gone = std::mem::take(&mut self.filter.was_gone);
         let committed = self.commit_rights();
         match self.filter.refusal.take() {
             Some(refusal) => Err(refusal.into()),

@@ -8,9 +8,8 @@
 //!
 //! [`Rights::allow`]: evergate_model::rights::Rights::allow
 
-use crate::{
-    leak_filter::ADDRESS_OFFSETS,
-    nftables::{Base, Expression as E, FAMILIES, NftFamily::Inet, Transaction, within},
+use crate::nftables::{
+    ADDRESS_OFFSETS, Base, Expression as E, FAMILIES, NftFamily::Inet, Transaction, within,
 };
 use evergate_model::rights::{DHCP_SERVER_PORT, ICMP_ERRORS, PORTS_LEN, TCP, TCP_HEADER_LEN, UDP};
 

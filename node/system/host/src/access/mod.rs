@@ -8,8 +8,7 @@ mod chains;
 
 use crate::{
     HostError,
-    leak_filter::octets,
-    nftables::{LastingTable, NftFamily, TablePurpose, Transaction},
+    nftables::{LastingTable, NftFamily, TablePurpose, Transaction, octets},
     refused,
 };
 use chains::{BY_DESTINATION, BY_SOURCE, CLIENTS, HOSTS, POSITIONS, RATES, lists_at, policer_name};

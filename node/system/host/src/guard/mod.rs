@@ -9,8 +9,7 @@ mod table;
 
 use crate::{
     interfaces::InterfaceSpec,
-    leak_filter::ROOM,
-    nftables::{NftFamily, Nftables, Transaction},
+    nftables::{NftFamily, Nftables, ROOM, Transaction},
     protection::Restored,
     refused,
 };
@@ -121,6 +120,11 @@ impl Guard {
     /// Returns the reason if the rules are not in force.
     pub fn failure(&self) -> Option<String> {
         self.failure.clone()
+    }
+
+    /// Whether a change has failed, so that [`Self::restore`] is due.
+    pub fn is_incomplete(&self) -> bool {
+        self.was_made && self.failure.is_some()
     }
 
     /// Whether [`Self::restore`] is due: another program has removed the table, which is impossible

@@ -8,8 +8,7 @@
 use super::{GuardDrops, GuardRules};
 use crate::{
     interfaces::InterfaceSpec,
-    leak_filter::ADDRESS_OFFSETS,
-    nftables::{Expression as E, FAMILIES, NftFamily, Transaction, within},
+    nftables::{ADDRESS_OFFSETS, Expression as E, FAMILIES, NftFamily, Transaction, within},
     pool_rules::add_sets,
 };
 use ipnet::IpNet;

@@ -5,8 +5,10 @@
 use super::InterfaceSpec;
 use crate::{
     ProtectionConfig,
-    leak_filter::{ADDRESS_OFFSETS, PRIORITY, ROOM},
-    nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
+    leak_filter::PRIORITY,
+    nftables::{
+        ADDRESS_OFFSETS, Base, Expression, NftFamily, NftKeyType, Nftables, ROOM, Transaction,
+    },
     pool_rules::add_sets,
 };
 use ipnet::IpNet;

@@ -7,8 +7,10 @@ use super::{GatewaySource, MasqueradeSettings, sparing_ipsec};
 use crate::{
     AddressSide::{Inner, Outer},
     LOOPBACK,
-    leak_filter::{ADDRESS_OFFSETS, octets},
-    nftables::{Expression as E, FAMILIES, NftFamily::Inet, PortRange, Transaction, within},
+    nftables::{
+        ADDRESS_OFFSETS, Expression as E, FAMILIES, NftFamily::Inet, PortRange, Transaction,
+        octets, within,
+    },
     pool_rules::{add_sets, refill_sets},
 };
 use evergate_model::GatewayId;

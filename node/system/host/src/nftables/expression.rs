@@ -1,9 +1,11 @@
 //! The expressions that rules are made of, and their encoding.
 
 use super::{ACCEPT, Attributes, COUNTER, NftKeyType};
-use crate::leak_filter::{ADDRESS_OFFSETS, octets};
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
+
+/// Offsets of source and destination in the IPv4 and IPv6 headers.
+pub(crate) const ADDRESS_OFFSETS: [(u32, u32); 2] = [(12, 16), (8, 24)];
 
 const DROP: u32 = 0;
 /// Flags of TCP.
@@ -632,4 +634,11 @@ fn verdict(list: Attributes, verdict: Attributes) -> Attributes {
         .number(1, 0)
         .nested(2, Attributes::default().nested(2, verdict));
     list.expression("immediate", data)
+}
+
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(a) => a.octets().to_vec(),
+        IpAddr::V6(a) => a.octets().to_vec(),
+    }
 }

@@ -1,7 +1,7 @@
 //! An inet table that a member keeps while it needs it.
 
 use super::{NftFamily, Nftables, Transaction};
-use crate::leak_filter::ROOM;
+use crate::nftables::ROOM;
 use std::io;
 
 /// What a [`LastingTable`] is for. It is a part of the table's name.

@@ -1,6 +1,6 @@
 //! The headers of a sampled packet, and test packets.
 
-use crate::{checksum, leak_filter::octets};
+use crate::{checksum, nftables::octets};
 use std::{
     fmt,
     hash::{BuildHasher, RandomState},

@@ -5,9 +5,10 @@
 //! `inner` or `outer` begins the trace.
 
 use super::{RulePlace, SampleKind, packet::COOKIE_OFFSET};
-use crate::nftables::{Expression as E, FAMILIES, FlowSet, NftFamily::Inet, Transaction, within};
 use crate::{
-    leak_filter::ADDRESS_OFFSETS,
+    nftables::{
+        ADDRESS_OFFSETS, Expression as E, FAMILIES, FlowSet, NftFamily::Inet, Transaction, within,
+    },
     pool_rules::{add_sets, fill_sets},
 };
 use ipnet::IpNet;

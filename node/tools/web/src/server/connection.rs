@@ -5,6 +5,7 @@ use super::{
     sources::{ConnectionSlot, Sources},
 };
 use axum::Router;
+use evergate_http::client::Stream;
 use futures::FutureExt;
 use hyper::{Request, body::Incoming, service::service_fn};
 use hyper_util::{
@@ -13,12 +14,7 @@ use hyper_util::{
 };
 use socket2::{SockRef, TcpKeepalive};
 use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    sync::watch,
-    time::timeout,
-};
+use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 evergate_catalog::limits! {
@@ -94,13 +90,13 @@ impl Server {
     ) -> io::Result<()> {
         set_options(&stream)?;
         let Some(tls) = &self.tls else {
-            return http(stream, self.service.routes.clone(), &self, slot).await;
+            return http(Box::new(stream), self.service.routes.clone(), &self, slot).await;
         };
         let mut first = [0];
         timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await??;
         if first != [TLS_HANDSHAKE] {
             return http(
-                stream,
+                Box::new(stream),
                 Router::new().fallback(request::to_https),
                 &self,
                 slot,
@@ -108,7 +104,7 @@ impl Server {
             .await;
         }
         let stream = timeout(HANDSHAKE_TIME, tls.accept(stream)).await??;
-        http(stream, self.service.routes.clone(), &self, slot).await
+        http(Box::new(stream), self.service.routes.clone(), &self, slot).await
     }
 }
 
@@ -120,15 +116,12 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
-async fn http<S>(
-    stream: S,
+async fn http(
+    stream: Box<dyn Stream>,
     routes: Router,
     server: &Arc<Server>,
     slot: Arc<ConnectionSlot>,
-) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+) -> io::Result<()> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()

@@ -4,8 +4,8 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-use super::{DocumentError, PolicyCall, options, versioned};
-use crate::{AdminError, blocking};
+use super::{DocumentError, PolicyCall, options};
+use evergate_api::{AdminError, blocking};
 use evergate_config::{
     NamedFiles, PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -51,7 +51,7 @@ impl PolicyCall<'_> {
         given: ChangeOptions,
         plan: impl FnOnce(&Policy) -> Result<(Edited, T), DocumentError> + Send + 'static,
     ) -> Result<(ApplyConfigResponse, T), DocumentError> {
-        let (version, present) = versioned(self.node);
+        let (version, present) = self.node.versioned_policy();
         let terms = options(
             Some(version),
             given.dry_run,

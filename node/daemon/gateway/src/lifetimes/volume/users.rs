@@ -41,7 +41,7 @@ pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Traffic) {
         let record = state.sa(state.spi_owner(spi_in)?)?;
         let PeerAttributes {
             principal, groups, ..
-        } = state.access_of(record, state.clock())?.applicant;
+        } = state.access_of(record, state.clock())?.attributes;
         let granted = if principal.source.has_entries() {
             Vec::new()
         } else {

@@ -30,7 +30,7 @@ use evergate_ike::{
     signature::Scheme,
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
-use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, State};
+use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, State, Topic};
 use evergate_sync::{Mutex, RwLock};
 use futures::{FutureExt, future::BoxFuture};
 use std::{
@@ -43,8 +43,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) const A: &str = "192.0.2.1";
@@ -248,7 +247,7 @@ impl Process for Rules {
         self.made.clone().cancelled_owned().boxed()
     }
 
-    fn applied(&self) -> watch::Receiver<u64> {
+    fn follow(&self, _: Topic) -> watch::Receiver<u64> {
         self.disk.0.applied.subscribe()
     }
 

@@ -5,7 +5,7 @@
 
 use crate::{cluster::MemberContext, registration::commit};
 use evergate_catalog::log;
-use evergate_state::{Command, LeaseTerms};
+use evergate_state::{Command, LeaseTerms, Topic};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -21,7 +21,7 @@ pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> a
     let timing = context.coordinator.timing;
     let leases = &context.coordinator.leases;
     let mut current = timing.grant;
-    let mut applied = context.replica.applied();
+    let mut applied = context.replica.follow(Topic::Entries);
     loop {
         sleep(DWELL).await;
         let mut wanted = suitable(&context);

@@ -7,13 +7,19 @@ use super::{
     holdover::Holdovers,
     request::{Asked, CarriedGrant, CarriedRequests, prepare},
 };
-use crate::cluster::{
-    CoordinationError, Coordinator, MemberContext, leader,
-    message::{LeaderRequest, decode, encode},
-    now,
-    supervisor::SupervisorMessage,
+use crate::{
+    addresses::addresses,
+    cluster::{
+        Coordinator, MemberContext, leader,
+        message::{LeaderRequest, decode, encode},
+        now,
+        supervisor::SupervisorMessage,
+    },
+    error::CoordinationError,
+    gateways::Gateways,
+    health::Health,
+    machine::ConflictDetector,
 };
-use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
 use evergate_catalog::log;
 use evergate_cluster::Replica;

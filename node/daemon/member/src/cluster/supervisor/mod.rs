@@ -30,7 +30,7 @@ use evergate_gateway::{
 use evergate_host::drift::{DriftPart, DriftTracker};
 use evergate_model::GatewayId;
 use evergate_ownership::leadership::HandOver;
-use evergate_state::{Command, MemberCapabilities, Tenure};
+use evergate_state::{Command, MemberCapabilities, Tenure, Topic};
 use evergate_tasks::Task;
 use std::{
     collections::BTreeMap,
@@ -55,6 +55,8 @@ pub(super) enum SupervisorMessage {
     FitnessChanged,
     /// Another program has changed this host's addresses, possibly those of gateways.
     AddressesChanged,
+    /// Another program may have removed a table for translation or pools.
+    TablesChanged,
     /// Neighbours may take another member for the owner of this gateway.
     Announce(GatewayId),
     /// The leader asks for these handovers.
@@ -122,11 +124,12 @@ pub(super) async fn run(
     let MemberContext {
         coordinator,
         gateways,
-        replica,
+        handle,
         drift,
         health,
     } = context;
-    let mut applied = replica.applied();
+    let replica = handle.replica.clone();
+    let mut applied = replica.follow(Topic::Entries);
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // A certificate may have been issued since the services got their policy.
@@ -184,8 +187,7 @@ impl GatewaySupervisor {
 
     /// The time of the next check that is due without any change.
     fn deadline(&self) -> Option<Instant> {
-        let lingering = self.lingering.values().map(|left| left.until);
-        lingering.chain(self.address_manager.next_check()).min()
+        self.lingering.values().map(|left| left.until).min()
     }
 
     async fn reconcile(&mut self) {
@@ -230,6 +232,10 @@ impl GatewaySupervisor {
         match message {
             SupervisorMessage::LeasesChanged | SupervisorMessage::FitnessChanged => {}
             SupervisorMessage::AddressesChanged => self.restore_addresses(),
+            SupervisorMessage::TablesChanged => {
+                self.address_manager.check_tables();
+                self.translate();
+            }
             SupervisorMessage::Announce(gateway) => self.announce(gateway),
             SupervisorMessage::HandOver(all) => {
                 for wanted in all {

@@ -10,7 +10,7 @@ use super::{
     Kind,
     table::{Change, Tables},
     topic::{Stage, Topic},
-    worker::Order,
+    worker::WorkerCommand,
 };
 use evergate_gateway::{log::ReplicatedLog, takeover::RecentEdge};
 use evergate_model::GatewayId;
@@ -49,7 +49,7 @@ pub struct RecentEdges {
     /// Whether the member is standalone, and so has nobody to stream to.
     is_alone: bool,
     /// The way to the topic, once it runs. The topic ends with the last strong sender of orders.
-    topic: OnceLock<(Sender<Changes>, mpsc::WeakUnboundedSender<Order>)>,
+    topic: OnceLock<(Sender<Changes>, mpsc::WeakUnboundedSender<WorkerCommand>)>,
 }
 
 impl RecentEdges {
@@ -79,12 +79,12 @@ impl RecentEdges {
         changes: Vec<(u32, Option<RecentEdge>)>,
     ) -> BoxFuture<'static, bool> {
         let is_kept = self.keep(&changes);
-        let Some((topic, orders)) = self.topic.get() else {
+        let Some((topic, commands)) = self.topic.get() else {
             return ready(is_kept && self.is_alone).boxed();
         };
         let (done, confirmed) = oneshot::channel();
-        if let (Ok(()), Some(orders)) = (topic.send((gateway, changes)), orders.upgrade()) {
-            let _ = orders.send(Order::Confirm(done));
+        if let (Ok(()), Some(commands)) = (topic.send((gateway, changes)), commands.upgrade()) {
+            let _ = commands.send(WorkerCommand::Confirm(done));
         }
         async move { confirmed.await.is_ok() && is_kept }.boxed()
     }
@@ -122,9 +122,12 @@ pub(super) struct Edges {
 
 impl Edges {
     /// Creates the topic, whose thread takes these orders.
-    pub(super) fn new(recent: Arc<RecentEdges>, orders: &mpsc::UnboundedSender<Order>) -> Self {
+    pub(super) fn new(
+        recent: Arc<RecentEdges>,
+        commands: &mpsc::UnboundedSender<WorkerCommand>,
+    ) -> Self {
         let (sender, own) = channel();
-        let _ = recent.topic.set((sender, orders.downgrade()));
+        let _ = recent.topic.set((sender, commands.downgrade()));
         Self { recent, own }
     }
 }

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     crypto::{IkeKeys, NoncesAndSpis},
+    encoding::digest_of,
     identity::Identity,
     policy::{Connection, LocalAuth, Policy, RemoteAuth, User},
     record::{
@@ -30,7 +31,6 @@ use crate::{
     },
     wire::{NotifyType, Payload},
 };
-use aws_lc_rs::digest;
 use evergate_model::{Endpoints, Secret, UnixMillis};
 use std::{sync::Arc, time::Duration};
 
@@ -233,10 +233,4 @@ fn settings_digest(
         auth.ppk.is_some().then_some(&policy.ppks),
     );
     digest_of(&settings)
-}
-
-/// A digest of a value that may hold secrets.
-pub(crate) fn digest_of(value: &impl serde::Serialize) -> Secret {
-    let digest = digest::digest(&digest::SHA256, &seal::encode(value));
-    Secret::new(digest.as_ref().to_vec())
 }

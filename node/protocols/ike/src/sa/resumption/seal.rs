@@ -5,11 +5,9 @@
 //! a key and IV, whatever happens to clocks, epochs or random generators (invariant 1).
 
 use super::TicketStore;
-use crate::{crypto::Prf, record::SavedSession};
+use crate::{crypto::Prf, encoding::encode, record::SavedSession};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use evergate_model::Secret;
-use postcard::ser_flavors::Size;
-use serde::Serialize;
 use zeroize::Zeroizing;
 
 /// Labels of the two derivations. A new layout of [`SavedSession`] needs a new number.
@@ -38,16 +36,6 @@ pub(super) fn open(ticket: &[u8], store: &dyn TicketStore) -> Option<SavedSessio
     let mut text = Zeroizing::new(sealed.to_vec());
     let plain = key.open_in_place(nonce, Aad::empty(), &mut text).ok()?;
     postcard::from_bytes(plain).ok()
-}
-
-/// Encodes a value that holds secrets. The buffer never grows, which would leave copies behind.
-pub(super) fn encode(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
-    let encoded = postcard::serialize_with_flavor(value, Size::default()).and_then(|len| {
-        let mut bytes = Zeroizing::new(vec![0; len]);
-        postcard::to_slice(value, &mut bytes)?;
-        Ok(bytes)
-    });
-    encoded.expect("plain values into memory")
 }
 
 fn cipher(secret: &Secret, salt: &[u8]) -> Option<(LessSafeKey, Nonce)> {

@@ -2,17 +2,19 @@
 //! heartbeats, those for relayed packets by threads of their own, and all others by Raft's runtime.
 
 use super::{MAX_MESSAGE, forward, listener::MemberConnection, server::RpcHandler};
+use evergate_http::grpc::{self, Connection};
 use evergate_interconnect::{
     BoxStream as Link, adopt,
     tls::{LEASE_PROTOCOL, RELAY_PROTOCOL},
 };
 use evergate_proto::cluster::member_server::MemberServer;
 use evergate_tasks::Task;
+use futures::{StreamExt, TryStreamExt};
 use std::{io, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Server;
+use tonic::{service::Routes, transport::Server};
 
 /// Calls per connection that may be reset before being accepted: a few seconds' worth of leases and
 /// heartbeats.
@@ -76,7 +78,7 @@ async fn serve(
     let service = MemberServer::new(handler)
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE);
-    Server::builder()
+    let server = Server::builder()
         .concurrency_limit_per_connection(CALLS)
         // When a partition heals, calls that timed out during it arrive all at once, already reset.
         // This is not an attack, as only members get here, and closing the connection would cost
@@ -86,10 +88,12 @@ async fn serve(
         .initial_connection_window_size(8 << 20)
         .max_frame_size(FRAME)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(5)))
-        .add_service(service)
-        .add_service(forward)
-        .serve_with_incoming(ReceiverStream::new(incoming))
+        .http2_keepalive_timeout(Some(Duration::from_secs(5)));
+    let routes = Routes::new(service).add_service(forward).prepare();
+    let incoming = ReceiverStream::new(incoming)
+        .map_ok(Connection::from)
+        .boxed();
+    grpc::serve(server, grpc::Service::new(routes), incoming, None)
         .await
         .map_err(io::Error::other)
 }

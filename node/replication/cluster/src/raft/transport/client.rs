@@ -15,6 +15,7 @@ use crate::raft::{
     types::{Membership, NodeId, ProposalBatch, RaftNode, Vote, is_arbiter},
 };
 use bytes::Bytes;
+use evergate_http::grpc::{self, Dial};
 use evergate_interconnect::{Interconnect, TlsCredentials, TlsError, enrolment::KeyPin, tls::Tls};
 use evergate_model::{KeyDigest, MemberKey};
 use evergate_ownership::{Acks, Promise, paths::split};
@@ -28,7 +29,6 @@ use futures::{
     future::join_all,
     stream::{self, FuturesUnordered},
 };
-use hyper_util::rt::TokioIo;
 use std::{
     collections::HashMap,
     io,
@@ -38,15 +38,13 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::runtime::Handle;
-use tokio::{sync::mpsc, time};
+use tokio::{runtime::Handle, sync::mpsc, time};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Code, Request, Response, Status,
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
-use tower::service_fn;
 
 pub(super) type RaftRpcClient = MemberClient<Stamped>;
 
@@ -456,7 +454,7 @@ impl MemberClients {
         let interconnect = Arc::clone(&self.interconnect);
         let has_dialled = Arc::clone(&self.dialled);
         let refusals = self.refusals.clone();
-        let dial = service_fn(move |_| {
+        let dial: Dial = Box::new(move || {
             has_dialled.store(true, Ordering::Relaxed);
             let dialled = interconnect.dial(address.clone());
             let tls = tls.clone();
@@ -466,24 +464,24 @@ impl MemberClients {
                 refusals: refusals.clone(),
                 address: address.clone(),
             };
-            async move {
+            Box::pin(async move {
                 let secured = async { expected.secure(dialled.await?, &tls, &known).await };
                 let stream = time::timeout(CONNECT, secured)
                     .await
                     .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
                     .inspect_err(|error| attempt.handshake_failed(error))?;
-                io::Result::Ok(TokioIo::new(attempt.decided_by(stream)))
-            }
+                io::Result::Ok(grpc::Connection::new(attempt.decided_by(stream)))
+            })
         });
         // The connector picks the address and does TLS; this URI only appears in requests.
-        Endpoint::from_static("http://member.invalid")
+        let endpoint = Endpoint::from_static("http://member.invalid")
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2))
             // A failed greeting leads to a call on every connection, and so to a ping.
-            .keep_alive_while_idle(false)
-            .connect_with_connector_lazy(dial)
+            .keep_alive_while_idle(false);
+        grpc::connect_lazily(&endpoint, dial)
     }
 }
 

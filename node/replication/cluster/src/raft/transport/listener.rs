@@ -7,6 +7,7 @@ use super::{
 };
 use crate::raft::member_list::{KnownMembers, MemberList, Peer};
 use evergate_catalog::log;
+use evergate_http::grpc::Connection;
 use evergate_interconnect::{
     BoxStream as Link, Interconnect, Preamble, UntilRevoked, enrolment,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
@@ -27,7 +28,6 @@ use tokio::{
     time,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tonic::transport::server::Connected;
 
 evergate_catalog::limits! {
     /// Timeout for a handshake with a member. Anyone can start a handshake.
@@ -175,11 +175,9 @@ pub(super) struct MemberConnection {
     peer: Peer,
 }
 
-impl Connected for MemberConnection {
-    type ConnectInfo = Peer;
-
-    fn connect_info(&self) -> Peer {
-        self.peer.clone()
+impl From<MemberConnection> for Connection {
+    fn from(connection: MemberConnection) -> Self {
+        Self::with_peer(Arc::new(connection.peer.clone()), connection)
     }
 }
 

@@ -585,7 +585,7 @@ impl Member for RpcHandler {
 /// The other end of a request's connection.
 fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
     let none = || Status::permission_denied("there is no certificate");
-    request.extensions().get().ok_or_else(none)
+    evergate_http::grpc::peer(request.extensions()).ok_or_else(none)
 }
 
 /// Refuses a call beyond voting if the caller is an arbiter.

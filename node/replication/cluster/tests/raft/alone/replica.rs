@@ -4,7 +4,7 @@ use evergate_cluster::{
     raft::testing::{TypeConfig, WIDTH},
 };
 use evergate_model::SaId;
-use evergate_state::{Counters, Refusal};
+use evergate_state::{Counters, Refusal, Topic};
 use futures::FutureExt as _;
 use openraft::{EntryPayload, alias::EntryOf};
 
@@ -109,7 +109,7 @@ async fn lazy_proposals_keep_their_place_and_do_not_wait_long() {
         Ok(vec![Outcome::Applied])
     );
     let appends = disk.appends();
-    let mut applied = replica.applied();
+    let mut applied = replica.follow(Topic::Entries);
     applied.mark_unchanged();
     for n in 3..40 {
         replica.propose_lazy(vec![count(n)]).unwrap();

@@ -1,0 +1,399 @@
+//! The users of the cluster. Users of the policy are listed here too, but can be changed only in
+//! the policy.
+
+use evergate_api::{AdminError, commit, search::Search, walk};
+use evergate_config::{review, unknown_group};
+use evergate_handle::MemberHandle;
+use evergate_ike::policy::{AccessShift, Policy, User, groups_in, is_device_name, user_name};
+use evergate_model::{Secret, UnixMillis};
+use evergate_proto::admin::{
+    self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
+    UpdateUserRequest,
+};
+use evergate_state::{Bar, Command, FormatVersion, RecordCommand, State};
+use futures::{Stream, StreamExt, future::ready, stream};
+use std::{net::IpAddr, pin::pin, sync::Arc};
+use zeroize::Zeroizing;
+
+/// Longest password in UTF-16 code units (RFC 2759 §8.3).
+const MAX_PASSWORD: usize = 256;
+
+evergate_catalog::limits! {
+    /// Shortest password that the API accepts, in characters. Guessing is slowed down, not stopped.
+    const MIN_PASSWORD: usize = 8;
+
+    /// Suspended users that the warning of `config apply` names. `ctl user list` shows all.
+    const MAX_NAMED: usize = 20;
+
+    /// Groups of a user that the API adds, and bytes in the name of a group. They are part of each
+    /// of the user's SAs.
+    const MAX_GROUPS: usize = 32;
+}
+const MAX_GROUP_NAME: usize = 253;
+
+/// Adds a user.
+pub async fn add(node: &MemberHandle, request: AddUserRequest) -> Result<admin::User, AdminError> {
+    let nt_hash = request.password.map(hash).transpose()?;
+    let name = new_name(&request.name)?;
+    let user = User {
+        nt_hash,
+        groups: groups(node, request.groups, &[])?,
+        addresses: addresses(node, &name, &request.addresses).await?,
+        disabled: false,
+    };
+    if node.replica.read(|state| state.user_entry(&name).is_some()) {
+        let what = format!("there is a user {name:?} already");
+        return Err(AdminError::Refused(what));
+    }
+    match request.expires_at_ms {
+        Some(at_ms) => set_expiry(node, &name, at_ms, Some((None, user.clone()))).await?,
+        None => set(node, &name, None, Some(user.clone())).await?,
+    }
+    Ok(changed(node, &name, &user, true))
+}
+
+/// Changes the parts of a user that the request names.
+pub async fn update(
+    node: &MemberHandle,
+    request: UpdateUserRequest,
+) -> Result<admin::User, AdminError> {
+    let nt_hash = request.password.map(hash).transpose()?;
+    let name = name(&request.name)?;
+    let read = |state: &State| (state.user_entry(&name).cloned(), state.bar(&name));
+    let (entry, bar) = node.replica.read(read);
+    let is_switch = nt_hash.is_none() && request.groups.is_none() && request.addresses.is_none();
+    if let (Some(at_ms), Some(user), None) = (request.expires_at_ms, &entry, request.disabled)
+        && is_switch
+    {
+        set_expiry(node, &name, at_ms, None).await?;
+        return Ok(changed(node, &name, user, false));
+    }
+    let is_switch = is_switch && request.expires_at_ms.is_none();
+    match (request.disabled.filter(|_| is_switch), entry) {
+        // A user who is both disabled and suspended needs two calls, so that no suspension ends
+        // unnoticed.
+        (Some(false), Some(user)) if bar == Some(Bar::Suspended) && !user.disabled => {
+            commit(node, Command::LiftBar(name.clone())).await?;
+            return Ok(changed(node, &name, &user, false));
+        }
+        (Some(true), _) if request.in_policy => return disable_in_policy(node, &name).await,
+        (Some(true), Some(user)) if is_configured(node, &name) => {
+            commit(node, Command::SuspendUser(name.clone())).await?;
+            return Ok(changed(node, &name, &user, false));
+        }
+        _ => {}
+    }
+    let before = added(node, &name)?;
+    // A certificate, a key or a RADIUS server may vouch for a name that has no entry.
+    if before.is_none() && (request.disabled != Some(true) || bar.is_some()) {
+        let why = bar.map_or(
+            "",
+            |_| ": the user was removed; `ctl user forget` frees the name",
+        );
+        return Err(AdminError::NotFound(format!(
+            "there is no user {name:?}{why}"
+        )));
+    }
+    let mut user = before.clone().unwrap_or_default();
+    user.nt_hash = nt_hash.or(user.nt_hash);
+    user.disabled = request.disabled.unwrap_or(user.disabled);
+    if let Some(new) = request.groups {
+        user.groups = groups(node, new.items, &user.groups)?;
+    }
+    if let Some(new) = request.addresses {
+        user.addresses = addresses(node, &name, &new.items).await?;
+    }
+    let is_new = before.is_none();
+    if is_new {
+        new_name(&name)?;
+    }
+    match request.expires_at_ms {
+        Some(at_ms) => set_expiry(node, &name, at_ms, Some((before, user.clone()))).await?,
+        None => set(node, &name, before, Some(user.clone())).await?,
+    }
+    Ok(changed(node, &name, &user, is_new))
+}
+
+fn is_configured(node: &MemberHandle, name: &str) -> bool {
+    node.replica
+        .read(|state| state.policy().users.contains_key(name))
+}
+
+/// For a controller that must keep a user out while it cannot make a whole valid document.
+async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::User, AdminError> {
+    let read = |state: &State| (state.policy_version(), Arc::clone(state.policy()));
+    let (expected, mut policy) = node.replica.read(read);
+    let unknown = || AdminError::NotFound(format!("the policy has no user {name:?}"));
+    let users = &mut Arc::make_mut(&mut policy).users;
+    let user = users.get_mut(name).ok_or_else(unknown)?;
+    user.disabled = true;
+    let user = user.clone();
+    let command = Command::SetPolicy {
+        author: "UpdateUser".to_owned(),
+        expected,
+        policy,
+    };
+    commit(node, command).await?;
+    Ok(changed(node, name, &user, false))
+}
+
+/// Removes a user and bars the name, or lifts that bar.
+pub async fn remove(
+    node: &MemberHandle,
+    request: RemoveUserRequest,
+) -> Result<RemoveUserResponse, AdminError> {
+    let name = name(&request.name)?;
+    let read = |state: &State| (state.user(&name).is_some(), state.bar(&name));
+    let (known, bar) = node.replica.read(read);
+    match (request.forget, bar) {
+        (false, _) => set(node, &name, added(node, &name)?, None).await?,
+        (true, Some(Bar::Removed)) => commit(node, Command::LiftBar(name)).await?,
+        (true, _) => {
+            let what = format!("there is no removed user {name:?}");
+            return Err(AdminError::NotFound(what));
+        }
+    }
+    Ok(RemoveUserResponse { known })
+}
+
+/// Warnings about users who would gain access because a new policy takes a connection away from
+/// them.
+///
+/// # Errors
+/// If the policy gives a user a group that nothing names, which a partial document does not show.
+pub fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String>, AdminError> {
+    let known = groups_in(&policy.connections, &policy.pools, &policy.access);
+    for (name, user) in &policy.users {
+        let had = state.user_entry(name).map_or(&[][..], |user| &user.groups);
+        let new = user.groups.iter().filter(|group| !had.contains(group));
+        if let Some(problem) = unknown_group(new, &known) {
+            return Err(AdminError::Refused(format!("user {name:?}: {problem}")));
+        }
+    }
+    let warning = |(name, _, shift)| match shift {
+        AccessShift::Widened { lost, instead } => Some(format!(
+            "warning: user {name:?} is suspended: the user loses connection {lost:?}, and would \
+             get connection {instead:?} with other networks; `ctl user enable` accepts that"
+        )),
+        _ => None,
+    };
+    let mut suspended = state.access_under(policy).filter_map(warning).fuse();
+    let mut all: Vec<String> = suspended.by_ref().take(MAX_NAMED).collect();
+    if let more @ 1.. = suspended.count() {
+        all.push(format!("warning: {more} more users are suspended"));
+    }
+    let returns = |(name, user): &(&String, &User)| {
+        !user.disabled
+            && !state.has_expired(name)
+            && state.is_barred(name)
+            && state.bar(name) != Some(Bar::Suspended)
+    };
+    let returning = policy.users.iter().filter(returns).take(MAX_NAMED);
+    all.extend(returning.map(|(name, _)| {
+        format!(
+            "warning: user {name:?} was removed or disabled, and this policy has the user enabled"
+        )
+    }));
+    all.extend(review::widenings(state.policy(), policy));
+    all.extend(review::confinements(state.policy(), policy));
+    Ok(all)
+}
+
+/// The users that a request asks for.
+pub fn list(
+    node: &MemberHandle,
+    request: ListUsersRequest,
+) -> Result<impl Stream<Item = admin::User> + Send + use<>, AdminError> {
+    let search = Search::new(&request.search)?;
+    let only = request.name.map(|name| name.to_lowercase());
+    let read = move |state: &State, after: Option<String>| -> Vec<admin::User> {
+        if let Some(name) = &only {
+            let is_ahead = after.is_none_or(|after| after < *name);
+            let expired = state.user_entry(name).filter(|_| state.has_expired(name));
+            let user = expired.or_else(|| state.user(name)).filter(|_| is_ahead);
+            return Vec::from_iter(user.map(|user| shown(state, name, user)));
+        }
+        let piece = state.users_after(after.as_deref()).take(walk::PIECE);
+        piece.map(|(name, user)| shown(state, name, user)).collect()
+    };
+    let name = |user: &admin::User| user.name.clone();
+    let group = request.group;
+    let page = walk::page(request.page_size);
+    let after = request.after.map(|after| after.to_lowercase());
+    let is_wanted = move |user: &admin::User| {
+        group.as_ref().is_none_or(|g| user.groups.contains(g))
+            && (search.finds(&user.name) || user.groups.iter().any(|g| search.finds(g)))
+    };
+    let all = walk::pieces(node.replica.clone(), after, read, name).flat_map(stream::iter);
+    Ok(all.filter(move |user| ready(is_wanted(user))).take(page))
+}
+
+/// A user whom this call has changed.
+fn changed(node: &MemberHandle, name: &str, user: &User, added: bool) -> admin::User {
+    let shown = node.replica.read(|state| shown(state, name, user));
+    admin::User { added, ..shown }
+}
+
+fn shown(state: &State, name: &str, user: &User) -> admin::User {
+    admin::User {
+        name: name.to_owned(),
+        groups: user.groups.clone(),
+        addresses: user.addresses.iter().map(ToString::to_string).collect(),
+        disabled: user.disabled,
+        has_password: user.nt_hash.is_some(),
+        configured: state.policy().users.contains_key(name),
+        removed: state.bar(name) == Some(Bar::Removed),
+        suspended: state.bar(name) == Some(Bar::Suspended),
+        added: false,
+        expires_at_ms: state.expiry_date(name).map(|at| at.0),
+        last_login_ms: state.last_login(name).map(|at| at.0),
+    }
+}
+
+/// The user that the API may change. A change to one that the policy hides would have no effect.
+fn added(node: &MemberHandle, name: &str) -> Result<Option<User>, AdminError> {
+    node.replica.read(|state| {
+        if state.policy().users.contains_key(name) {
+            return Err(AdminError::Refused(format!(
+                "user {name:?} is part of the configuration: change it there, and apply that; \
+                 `ctl user disable` blocks the user meanwhile"
+            )));
+        }
+        Ok(state.added_user(name).cloned())
+    })
+}
+
+async fn set(
+    node: &MemberHandle,
+    name: &str,
+    expected: Option<User>,
+    user: Option<User>,
+) -> Result<(), AdminError> {
+    let command = Command::SetUser {
+        name: name.to_owned(),
+        expected: expected.map(Box::new),
+        user: user.map(Box::new),
+    };
+    commit(node, command).await
+}
+
+/// Sets a user's expiry, 0 for never, and in the same step replaces the expected entry by a new
+/// one.
+async fn set_expiry(
+    node: &MemberHandle,
+    name: &str,
+    at_ms: u64,
+    entry: Option<(Option<User>, User)>,
+) -> Result<(), AdminError> {
+    require_records(node, "the expiry of users")?;
+    let order = RecordCommand::SetExpiry {
+        name: name.to_owned(),
+        at: (at_ms != 0).then_some(UnixMillis(at_ms)),
+        entry,
+    };
+    commit(node, Command::ChangeRecords(Box::new(order))).await
+}
+
+/// Refuses a request for records that the cluster's format has no place for.
+pub(crate) fn require_records(node: &MemberHandle, what: &str) -> Result<(), AdminError> {
+    match node.replica.read(State::format_version) >= FormatVersion::SECOND {
+        true => Ok(()),
+        false => Err(AdminError::Refused(format!(
+            "{what} needs format version 2: upgrade all members, and run `ctl upgrade --finalize`"
+        ))),
+    }
+}
+
+pub(crate) fn name(text: &str) -> Result<String, AdminError> {
+    let expected =
+        "expected a short name of printable characters, without a backslash or blanks around it";
+    user_name(text).ok_or_else(|| AdminError::field("name", expected))
+}
+
+/// The name for a new entry. An entry of an earlier release may have the form of a device's name.
+fn new_name(text: &str) -> Result<String, AdminError> {
+    let name = name(text)?;
+    let reserved = "names of this form are reserved for the devices of the portal";
+    match is_device_name(&name) {
+        true => Err(AdminError::field("name", reserved)),
+        false => Ok(name),
+    }
+}
+
+fn hash(password: String) -> Result<Secret, AdminError> {
+    let password = Zeroizing::new(password);
+    if password.chars().count() < MIN_PASSWORD || password.encode_utf16().count() > MAX_PASSWORD {
+        let expected = format!("expected {MIN_PASSWORD} to {MAX_PASSWORD} characters");
+        return Err(AdminError::field("password", expected));
+    }
+    let hash = Zeroizing::new(evergate_eap::nt_hash(&password));
+    Ok(Secret::new(hash.to_vec()))
+}
+
+/// Checks the new groups of a user who `had` these.
+fn groups(
+    node: &MemberHandle,
+    names: Vec<String>,
+    had: &[String],
+) -> Result<Vec<String>, AdminError> {
+    let is_name = |name: &String| {
+        let is_plain = !name.contains(char::is_control) && name.trim() == name;
+        (1..=MAX_GROUP_NAME).contains(&name.len()) && is_plain
+    };
+    if names.len() > MAX_GROUPS || !names.iter().all(is_name) {
+        let expected = format!(
+            "expected up to {MAX_GROUPS} names of 1 to {MAX_GROUP_NAME} bytes, without blanks around them"
+        );
+        return Err(AdminError::field("groups", expected));
+    }
+    let policy = node.policy();
+    let new = names.iter().filter(|group| !had.contains(group));
+    let known = groups_in(&policy.connections, &policy.pools, &policy.access);
+    match unknown_group(new, &known) {
+        Some(problem) => Err(AdminError::field("groups", problem)),
+        None => Ok(names),
+    }
+}
+
+/// Parses the fixed addresses of a user. That no other user has them is checked as a courtesy: what
+/// keeps an address from being used twice is its lease (invariant 6).
+async fn addresses(
+    node: &MemberHandle,
+    name: &str,
+    texts: &[String],
+) -> Result<Vec<IpAddr>, AdminError> {
+    let mut all: Vec<IpAddr> = Vec::new();
+    for text in texts {
+        let is_usable = |a: &IpAddr| !(a.is_unspecified() || a.is_loopback() || a.is_multicast());
+        let is_first = |a: &IpAddr| all.iter().all(|other| other.is_ipv4() != a.is_ipv4());
+        let address = text.parse().ok().filter(is_usable).filter(is_first);
+        all.push(address.ok_or_else(|| {
+            let problem = format!("{text:?}: expected at most one unicast address of each family");
+            AdminError::field("addresses", problem)
+        })?);
+    }
+    if all.is_empty() {
+        return Ok(all);
+    }
+    let wanted: Vec<String> = all.iter().map(ToString::to_string).collect();
+    let mut users = pin!(list(node, ListUsersRequest::default())?);
+    while let Some(other) = users.next().await {
+        let taken = wanted.iter().find(|a| other.addresses.contains(a));
+        if let (Some(address), true) = (taken, other.name != name) {
+            let what = format!("{address} is the fixed address of user {:?}", other.name);
+            return Err(AdminError::Refused(what));
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod name_tests {
+    use super::*;
+
+    #[test]
+    fn no_new_user_has_the_name_of_a_device() {
+        assert!(new_name("Device-ABCDE12345").is_err());
+        assert!(name("device-abcde12345").is_ok() && new_name("device-1").is_ok());
+    }
+}
