@@ -81,10 +81,10 @@ impl Fleet {
         self.reload()
     }
 
-    /// The IKE SAs of each member, according to `ctl load` on one of them.
+    /// The IKE SAs of each member, according to `ctl members` on one of them.
     pub fn spread(&self, through: usize) -> Result<Vec<u32>> {
         let all: Vec<Value> =
-            serde_json::from_str(&self.members[through].ctl(&["load", "--json"])?)?;
+            serde_json::from_str(&self.members[through].ctl(&["members", "--json"])?)?;
         let sas = |m: &Value| Ok(m["ike_sas"].as_u64().context("ike_sas")?.try_into()?);
         all.iter().map(sas).collect()
     }

@@ -588,10 +588,13 @@ fn lower(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_lowercase()
 }
 
-/// SPIs are numbers or hexadecimal strings, because 64-bit JSON numbers lose precision.
-fn number(value: &Value) -> u64 {
+/// An SPI: a number, a decimal string, or a hexadecimal string of release 0.1.0.
+pub(crate) fn number(value: &Value) -> u64 {
     match value {
-        Value::String(text) => u64::from_str_radix(text.trim_start_matches("0x"), 16).unwrap_or(0),
+        Value::String(text) => match text.strip_prefix("0x") {
+            Some(hex) => u64::from_str_radix(hex, 16).unwrap_or(0),
+            None => text.parse().unwrap_or(0),
+        },
         other => other.as_u64().unwrap_or(0),
     }
 }

@@ -151,7 +151,7 @@ class Release:
             members = self.ctl(leader, "members")
             ensure(sorted(member["name"] for member in members) == wanted, members)
             for member in members:
-                heard = member["acknowledged_ms"] is not None and member["acknowledged_ms"] < 300
+                heard = "acknowledged_ms" in member and member["acknowledged_ms"] < 300
                 ensure(member["voter"] and heard and not member["draining"], member)
             return True
 

@@ -136,7 +136,7 @@ impl Ecmp {
             self.trio.join(n, 0, &["add", &name, &address])?;
             until(secs(60), "the new member votes", || {
                 let member = self.trio.member(0, &name)?;
-                Ok(member["stage"] == "in" && member["voter"] == true)
+                Ok(member["stage"] == "MEMBER_STAGE_UNSPECIFIED" && member["voter"] == true)
             })?;
             self.gateways.push(gateway(n + 1));
         }

@@ -210,8 +210,15 @@ fn tunnels(member: &Member) -> Result<String> {
 
 /// These keys of a listing, with a line for each item.
 fn lines(member: &Member, command: &[&str], keys: &[&str]) -> Result<String> {
-    let items: Vec<Value> = serde_json::from_str(&member.ctl(command)?)?;
+    let mut items: Vec<Value> = serde_json::from_str(&member.ctl(command)?)?;
     ensure!(!items.is_empty(), "ctl {command:?} lists nothing");
+    // Releases differ in the notation of SPIs.
+    let lists = items
+        .iter_mut()
+        .filter_map(|item| item["ikes"].as_array_mut());
+    for spi in lists.flatten() {
+        *spi = format!("{:#018x}", crate::member::number(spi)).into();
+    }
     let line = |item: &Value| {
         let values: Vec<String> = keys.iter().map(|key| item[*key].to_string()).collect();
         values.join(" ") + "\n"

@@ -275,7 +275,7 @@ impl Release {
     pub fn has_members(&self, count: usize) -> Result<()> {
         let wanted: Vec<Value> = (0..count)
             .chain((count == 2).then_some(self.arbiter()))
-            .map(|n| json!([self.pod_name(n), true, "in"]))
+            .map(|n| json!([self.pod_name(n), true, "MEMBER_STAGE_UNSPECIFIED"]))
             .collect();
         self.members[..count].iter().try_for_each(|member| {
             until(secs(90), "the members are those of the StatefulSet", || {

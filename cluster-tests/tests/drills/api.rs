@@ -113,7 +113,7 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
         office.holder(&certificate).is_told(&["status"], words)?;
     }
     let alice = pki.issue("alice.ops.test", Key::P256)?;
-    ensure!(office.holder(&alice).json(&["whoami"])?["role"] == "reader");
+    ensure!(office.holder(&alice).json(&["whoami"])?["role"] == "ROLE_READER");
     let revoke = || {
         pki.revoke(&[&alice])?;
         member.ctl(&["reload"]).map(drop)
@@ -126,7 +126,7 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
         brief.is_told(&["status"], "has expired").map(|()| true)
     })?;
     ensure!(robot.json(&["whoami"])?["name"] == "token robot");
-    ensure!(json(member, &["token", "list"])?[1]["role"] == "operator");
+    ensure!(json(member, &["token", "list"])?[1]["role"] == "ROLE_OPERATOR");
     let revoke = || member.ctl(&["token", "revoke", "robot"]).map(drop);
     office.ends_stream(&robot, revoke, "was revoked")?;
     let token = fs::read_to_string(office.crowd.lab.dir().join("robot"))?;
@@ -260,17 +260,17 @@ fn connections_leases_and_certificates_are_listed() -> Result<()> {
     setup.pools = pools("10.99.0.5-10.99.0.5", "fd00:99::/112");
     let duo = Duo::start(&setup)?;
     let ask = |arguments: &[&str]| json(&duo.member, arguments);
-    ensure!(ask(&["connections"])?[0]["children"][0]["state"] == "down");
+    ensure!(ask(&["connections"])?[0]["children"][0]["state"] == "TUNNEL_STATE_DOWN");
     duo.peer.initiate(C1, C1)?;
     duo.agree(1)?;
     let connection = &ask(&["connections", C1])?[0];
     ensure!(
-        connection["ike_sas"] == 1 && connection["children"][0]["state"] == "up",
+        connection["ike_sas"] == 1 && connection["children"][0]["state"] == "TUNNEL_STATE_UP",
         "{connection}"
     );
     let all = ask(&["pools"])?;
     ensure!(
-        all[0]["leased"] == 1 && all[0]["size"] == 1 && all[1]["leased"] == 0,
+        all[0]["leased"] == 1 && all[0]["size"] == "1" && all[1]["leased"] == 0,
         "{all}"
     );
     ensure!(ask(&["leases", "--identity", "*.test"])?[0]["address"] == "10.99.0.5");

@@ -92,7 +92,7 @@ fn wireshark_sees_both_sides_of_a_child_sa() -> Result<()> {
     let said: serde_json::Value = serde_json::from_slice(&said)?;
     assert_eq!(
         (&said["packets"], &said["reason"]),
-        (&2000.into(), &"full".into())
+        (&2000.into(), &"CAPTURE_END_REASON_FULL".into())
     );
     assert_eq!(said["lost"], 0);
     flow.stop().has_no_duplicate()?;
@@ -185,7 +185,7 @@ fn a_capture_of_an_ike_sa_follows_it_and_has_keys_if_asked() -> Result<()> {
     let said: serde_json::Value = serde_json::from_slice(&said)?;
     assert_eq!(
         (&said["reason"], &said["lost"]),
-        (&"time".into(), &0.into())
+        (&"CAPTURE_END_REASON_TIME".into(), &0.into())
     );
     flow.stop().has_no_duplicate()?;
     let keys = duo.member.dir().join("ike.pcapng.keys");
@@ -227,7 +227,7 @@ fn a_slow_reader_loses_its_capture_and_no_traffic() -> Result<()> {
     let (file, said) = capture.end()?;
     let said: serde_json::Value = serde_json::from_str(&said)?;
     let number = |key: &str| said[key].as_u64().unwrap_or(0);
-    assert_eq!(said["reason"], "gone");
+    assert_eq!(said["reason"], "CAPTURE_END_REASON_GONE");
     assert!(number("lost") > 1000, "{said}");
     let path = duo.member.dir().join("slow.pcapng");
     std::fs::write(&path, file)?;

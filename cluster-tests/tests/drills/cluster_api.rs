@@ -60,7 +60,14 @@ fn has_audited(administrator: &Operator, expected: &[[&str; 3]]) -> Result<()> {
         let log = administrator.json(&["audit"])?;
         let entries = log.as_array().into_iter().flatten();
         let entry = |e: &Value| {
-            ["call", "caller", "status"].map(|key| e[key].as_str().unwrap_or_default().to_owned())
+            let [call, caller] =
+                ["call", "caller"].map(|key| e[key].as_str().unwrap_or_default().to_owned());
+            let code = e["code"].as_i64().and_then(|code| i32::try_from(code).ok());
+            [
+                call,
+                caller,
+                code.map_or_else(String::new, |code| format!("{:?}", tonic::Code::from(code))),
+            ]
         };
         let mut found: Vec<_> = entries.map(entry).collect();
         found.sort();
@@ -190,7 +197,7 @@ fn roles_are_enforced_and_changes_are_audited_on_all_members() -> Result<()> {
     reader.is_told(&["initiate", C1], "needs the role operator")?;
     operator.ctl(&["initiate", C1])?;
     until(secs(20), "the reader sees it", || {
-        Ok(reader.json(&["connections"])?[0]["state"] == "up")
+        Ok(reader.json(&["connections"])?[0]["state"] == "TUNNEL_STATE_UP")
     })?;
     let file = trio.lab.dir().join("pools.toml");
     let file = file.to_str().context("path")?;

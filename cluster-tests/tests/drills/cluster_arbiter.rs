@@ -101,7 +101,7 @@ fn two_members_survive_a_planned_stop_of_either() -> Result<()> {
         trio.members[n].stop()?;
         flow.runs(100, secs(10))?;
         trio.lost_nothing(&flow.stop())?;
-        ensure!(trio.member(1 - n, &format!("m{}", n + 1))?["stage"] == "stopped");
+        ensure!(trio.member(1 - n, &format!("m{}", n + 1))?["stage"] == "MEMBER_STAGE_STOPPED");
         sas = rekey(&mut trio, &sas)?;
         trio.start_again(n)?;
     }

@@ -31,7 +31,7 @@ fn three_hundred_peers_that_know_one_address_are_spread_evenly() -> Result<()> {
     let spread = settled(&fleet, 300, |_| true)?;
     ensure!(unevenness(&spread) <= 0.1, "{spread:?}");
     until(secs(30), "the burst shows in a report", || {
-        let all: Vec<Value> = serde_json::from_str(&fleet.members[0].ctl(&["load", "--json"])?)?;
+        let all: Vec<Value> = serde_json::from_str(&fleet.members[0].ctl(&["members", "--json"])?)?;
         Ok(all
             .iter()
             .any(|m| m["setups_per_second"] != 0 || m["cpu_percent"] != 0))

@@ -95,7 +95,7 @@ fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     flow.runs(50, secs(10))?;
     // Membership changes happen one at a time.
     until(secs(30), "the learner has joined", || {
-        Ok(trio.member(0, "m2")?["stage"] == "in")
+        Ok(trio.member(0, "m2")?["stage"] == "MEMBER_STAGE_UNSPECIFIED")
     })?;
     ensure!(trio.member(1, "m2")?["voter"] == false, "it votes already");
 

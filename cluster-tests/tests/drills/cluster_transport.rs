@@ -32,7 +32,7 @@ fn the_address_takes_its_sa_along() -> Result<()> {
     let established = now();
     let sas = trio.peer.ctl(&["sas", "--json"])?;
     ensure!(
-        sas.contains("\"mode\": \"transport\"") && sas.contains(IMPLICIT),
+        sas.contains("\"transport\": true") && sas.contains(IMPLICIT),
         "{sas}"
     );
     let pings = Pings::start(&trio.lab, "peer1", &V4.outer(2), "0.01")?;
@@ -52,7 +52,7 @@ fn the_address_takes_its_sa_along() -> Result<()> {
     trio.agree_on(G, 1, |now| now.child.is_disjoint(&spis.child))?;
     pings.run(50, secs(10))?;
     let sas = trio.peer.ctl(&["sas", "--json"])?;
-    ensure!(sas.contains("\"mode\": \"transport\""), "{sas}");
+    ensure!(sas.contains("\"transport\": true"), "{sas}");
     drop(pings);
     let found = trio.finish()?;
     found.nobody_authenticated_after(established)?;

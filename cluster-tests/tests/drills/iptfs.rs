@@ -19,7 +19,10 @@ const G: &str = "g1";
 /// Checks that a member has a Child SA in this mode.
 pub(crate) fn has_mode(member: &Member, mode: &str) -> Result<()> {
     let sas = member.ctl(&["sas", "--json"])?;
-    ensure!(sas.contains(&format!("\"mode\": \"{mode}\"")), "{sas}");
+    ensure!(
+        sas.contains(&format!("\"iptfs\": {}", mode == "iptfs")),
+        "{sas}"
+    );
     Ok(())
 }
 

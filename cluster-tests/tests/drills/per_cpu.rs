@@ -17,7 +17,10 @@ fn children(member: &Member) -> Result<Vec<Value>> {
     let sas: Value = serde_json::from_str(&member.ctl(&["sas", "--json"])?)?;
     let sas = sas.as_array().into_iter().flatten();
     let all = sas.filter_map(|sa| sa["children"].as_array()).flatten();
-    let mut live: Vec<Value> = all.filter(|c| c["state"] == "live").cloned().collect();
+    let mut live: Vec<Value> = all
+        .filter(|c| c["state"] == "CHILD_SA_STATE_LIVE")
+        .cloned()
+        .collect();
     live.sort_by_key(|c| c["cpu"].as_u64());
     Ok(live)
 }
@@ -71,11 +74,7 @@ fn many_flows(lab: &Lab) -> Result<()> {
 fn rekey_all(member: &Member) -> Result<()> {
     let before = children(member)?;
     for child in &before {
-        member.ctl(&[
-            "rekey",
-            "--child",
-            child["spi_in"].as_str().context("no SPI")?,
-        ])?;
+        member.ctl(&["rekey", "--child", &child["spi_in"].to_string()])?;
     }
     until(secs(30), "the old SAs are deleted", || {
         let sas = member.sas()?;

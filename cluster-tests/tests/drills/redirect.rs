@@ -67,7 +67,8 @@ fn is_at<P: Endpoint>(trio: &mut Trio<P>, gateway: &str) -> Result<Spis> {
 fn reports(member: &Member, line: &str, outcome: &str) -> Result<()> {
     let report = ctl(member, line)?;
     ensure!(
-        report[outcome] == 1 && report["peers"][1].is_null(),
+        report[0]["outcome"] == format!("REDIRECT_OUTCOME_{}", outcome.to_uppercase())
+            && report[1].is_null(),
         "{line}: {report}"
     );
     Ok(())

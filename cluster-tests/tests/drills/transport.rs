@@ -100,7 +100,7 @@ impl<P: Endpoint> Ends<P> {
     /// The mode that the member reports.
     fn mode(&self) -> Result<&'static str> {
         let sas = self.member.ctl(&["sas", "--json"])?;
-        Ok(match sas.contains("\"mode\": \"transport\"") {
+        Ok(match sas.contains("\"transport\": true") {
             true => "transport",
             false => "tunnel",
         })
@@ -335,7 +335,10 @@ fn a_peer_that_declines_gets_a_tunnel() -> Result<()> {
     duo.member.initiate(C1, C1)?;
     duo.agree(1)?;
     let sas = duo.member.ctl(&["sas", "--json"])?;
-    assert!(sas.contains("\"mode\": \"tunnel\""), "{sas}");
+    assert!(
+        sas.contains("\"transport\": false") && sas.contains("\"iptfs\": false"),
+        "{sas}"
+    );
     let ends = (V4.outer(1), V4.outer(2));
     let flow = Flow::start(
         &duo.lab,

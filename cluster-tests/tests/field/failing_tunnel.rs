@@ -88,7 +88,7 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
         "it is up, and its failures are forgotten",
         || {
             let said = other.ctl(&["connections"])?;
-            Ok(child(other)?["state"] == "up" && !said.contains("failed"))
+            Ok(child(other)?["state"] == "TUNNEL_STATE_UP" && !said.contains("failed"))
         },
     )?;
     outage::is_cleared(other, || outage::is_answered(&trio.lab))?;

@@ -55,7 +55,7 @@ fn strongswan_keeps_a_working_tunnel_in_every_way() -> Result<()> {
     };
     let both_leave = |line: &str| -> Result<()> {
         let report = ctl(&trio.members[0], line)?;
-        ensure!(report["left"] == 2, "{line}: {report}");
+        ensure!(have_left(&report) == 2, "{line}: {report}");
         Ok(())
     };
     set("", OWN_POOLS)?;
@@ -117,7 +117,7 @@ fn libreswan_has_a_child_sa_for_its_new_address() -> Result<()> {
     client.whack("--initiate")?;
     is_at(AT_G1)?;
     let report = ctl(member, "redirect --gateway g1 --to g2")?;
-    ensure!(report["left"] == 1, "{report}");
+    ensure!(have_left(&report) == 1, "{report}");
     let before = is_at(AT_G2)?;
     // It answers our rekey with its old address, and then asks for a Child SA itself.
     drop(member.rekey_child("net"));
@@ -125,4 +125,11 @@ fn libreswan_has_a_child_sa_for_its_new_address() -> Result<()> {
     is_at(AT_G2)?;
     trio.lab.passed();
     Ok(())
+}
+
+fn have_left(report: &serde_json::Value) -> usize {
+    let peers = report.as_array().into_iter().flatten();
+    peers
+        .filter(|peer| peer["outcome"] == "REDIRECT_OUTCOME_LEFT")
+        .count()
 }

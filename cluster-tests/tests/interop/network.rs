@@ -100,7 +100,10 @@ fn between_the_ends(duo: &Duo) -> Result<()> {
 
 fn is_tunnel(duo: &Duo, _: By) -> Result<()> {
     let sas = duo.member.ctl(&["sas", "--json"])?;
-    ensure!(sas.contains("\"mode\": \"tunnel\""), "{sas}");
+    ensure!(
+        sas.contains("\"transport\": false") && sas.contains("\"iptfs\": false"),
+        "{sas}"
+    );
     Ok(())
 }
 

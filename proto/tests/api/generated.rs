@@ -4,7 +4,7 @@ use crate::{REWRITE, Result, committed_bytes};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use std::{fs, path::Path};
-use tonic_prost_build::{Builder, configure};
+use tonic_prost_build::{Builder, Config, configure};
 
 /// Compiles a `.proto` file of this crate, with its comments and imports.
 pub(crate) fn compile(file: &str) -> Result<FileDescriptorSet> {
@@ -29,7 +29,14 @@ fn assert_current(name: &str, content: &[u8]) -> Result {
 fn assert_code_current(stem: &str, generator: Builder) -> Result {
     let out = tempfile::tempdir()?;
     let files = compile(&format!("{stem}.proto"))?;
-    generator.out_dir(out.path()).compile_fds(files)?;
+    let mut config = Config::new();
+    if stem == "admin" {
+        // JSON is written by the descriptor of a message's name.
+        config.enable_type_names();
+    }
+    generator
+        .out_dir(out.path())
+        .compile_fds_with_config(files, config)?;
     let name = format!("evergate.{stem}.v1.rs");
     assert_current(&name, &fs::read(out.path().join(&name))?)
 }

@@ -46,7 +46,11 @@ fn a_site_that_is_set_up_late_gets_one_tunnel() -> Result<()> {
     ))?;
     let attempts = || {
         let sas: Vec<serde_json::Value> = serde_json::from_str(&member.ctl(&words("sas --json"))?)?;
-        anyhow::Ok(sas.iter().filter(|sa| sa["phase"] != "established").count())
+        anyhow::Ok(
+            sas.iter()
+                .filter(|sa| sa["phase"] != "IKE_PHASE_ESTABLISHED")
+                .count(),
+        )
     };
     until(secs(30), "the member calls", || Ok(attempts()? == 1))?;
 

@@ -193,7 +193,7 @@ impl Scale {
                 resident_kib: usage.rss_kib,
                 disk_bytes: sizes.sum(),
                 wire_bytes: wire.trim().parse()?,
-                commits: histogram(&status["commits"]["latencies_us"]),
+                commits: histogram(&status["commits"]),
             });
         }
         Ok(all)
@@ -216,10 +216,13 @@ impl Step {
 /// Sample counts by duration in microseconds.
 type Histogram = BTreeMap<u64, u64>;
 
-fn histogram(value: &Value) -> Histogram {
-    let pairs = value.as_array().into_iter().flatten();
-    pairs
-        .filter_map(|pair| Some((pair[0].as_u64()?, pair[1].as_u64()?)))
+fn histogram(commits: &Value) -> Histogram {
+    let list = |key: &str| commits[key].as_array().into_iter().flatten();
+    let buckets = list("latencies").map(|bucket| (&bucket["micros"], &bucket["count"]));
+    // An earlier build, with which this one is compared, prints pairs.
+    buckets
+        .chain(list("latencies_us").map(|pair| (&pair[0], &pair[1])))
+        .filter_map(|(micros, count)| micros.as_u64().zip(count.as_u64()))
         .collect()
 }
 

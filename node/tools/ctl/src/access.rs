@@ -3,7 +3,6 @@
 use super::{
     Client, CtlArgs, cluster,
     listed::{collect, listed, moment},
-    tables::either,
     timed, token_output,
 };
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -12,7 +11,6 @@ use evergate_proto::admin::{
     AuditEntry, CreateTokenRequest, GetCallerRequest, ListAuditEntriesRequest, ListTokensRequest,
     RevokeTokenRequest, Role, Token,
 };
-use serde_json::json;
 use std::{path::PathBuf, time::Duration};
 use tonic::{Code, Status};
 
@@ -94,8 +92,7 @@ pub(super) async fn run(
             let role = role_name(me.role());
             let until = me.expires_at_ms.map(|at| format!(" until {}", moment(at)));
             let line = format!("{}: {role}{}\n", me.name, until.unwrap_or_default());
-            let value = json!({ "name": me.name, "role": role, "expires_at_ms": me.expires_at_ms });
-            Ok(either(arguments.json, &value, line))
+            Ok(arguments.show(&me, line))
         }
         AccessCommand::Token(command) => token(client, arguments, command).await,
         AccessCommand::Audit {
@@ -117,12 +114,12 @@ pub(super) async fn run(
         AccessCommand::Reload => {
             let request = evergate_proto::admin::ReloadCredentialsRequest {};
             let done = client.reload_credentials(timed(arguments, request)).await?;
-            let policy = done.into_inner().policy;
+            let policy = &done.get_ref().policy;
             let text = format!(
                 "{policy}\nthe member reads its keys and TLS files again; its log shows the \
                  result\n"
             );
-            Ok(either(arguments.json, &json!({ "policy": policy }), text))
+            Ok(arguments.show(done.get_ref(), text))
         }
     }
 }
@@ -148,10 +145,10 @@ async fn token(
                 .create_token(timed(arguments, request))
                 .await?
                 .into_inner();
-            let value = json!({ "token": made.token, "expires_at_ms": made.expires_at_ms });
             token_output(
                 arguments,
-                (made.token.as_str(), value),
+                &made.token,
+                &made,
                 out.as_deref(),
                 Readers::Owner,
             )
@@ -170,18 +167,13 @@ async fn token(
                     t.refusal.clone().unwrap_or_else(|| "valid".into()),
                 ]
             };
-            Ok(listed(arguments, &all.get_ref().tokens, head, row, |t| {
-                json!({
-                    "name": t.name, "role": role_name(t.role()),
-                    "expires_at_ms": t.expires_at_ms, "creator": t.creator, "refusal": t.refusal,
-                })
-            }))
+            Ok(listed(arguments, &all.get_ref().tokens, head, row))
         }
         TokenCommand::Revoke { name } => {
             let request = RevokeTokenRequest { name: name.clone() };
-            client.revoke_token(timed(arguments, request)).await?;
+            let done = client.revoke_token(timed(arguments, request)).await?;
             let line = format!("token {name} is revoked\n");
-            Ok(either(arguments.json, &json!({ "name": name }), line))
+            Ok(arguments.show(done.get_ref(), line))
         }
     }
 }
@@ -205,11 +197,5 @@ fn audit(arguments: &CtlArgs, entries: &[AuditEntry]) -> String {
             ),
         ]
     };
-    listed(arguments, entries, head, row, |e| {
-        json!({
-            "number": e.number, "time_ms": e.time_ms, "member": e.member, "caller": e.caller,
-            "role": e.role, "from": e.from, "request_id": e.request_id, "call": e.call,
-            "arguments": e.arguments, "status": status(e), "result": e.result,
-        })
-    })
+    listed(arguments, entries, head, row)
 }

@@ -4,10 +4,9 @@ use super::{
     Client, CtlArgs,
     address_history::{self, HistoryArgs},
     error::CtlError,
-    error_message, tables, timed,
+    error_message, timed,
 };
 use evergate_proto::admin::ExplainAccessRequest;
-use serde_json::json;
 use std::net::SocketAddr;
 use tonic::Status;
 
@@ -82,16 +81,6 @@ async fn explain(
         lines.push(format!("rules that cover it: {}", answer.rules.join(", ")));
     }
     lines.extend(answer.remarks.iter().map(|text| format!("note: {text}")));
-    let restriction = answer.restriction().as_str_name();
-    let restriction = restriction.trim_start_matches("RESTRICTION_");
-    let restriction = (restriction != "UNSPECIFIED").then(|| restriction.to_lowercase());
-    let value = json!({
-        "allowed": answer.allowed,
-        "rules": answer.rules,
-        "reason": answer.reason,
-        "restriction": restriction,
-        "remarks": answer.remarks,
-    });
     let text = lines.join("\n") + "\n";
-    Ok(tables::either(arguments.json, &value, text))
+    Ok(arguments.show(&answer, text))
 }

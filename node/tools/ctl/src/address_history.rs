@@ -8,7 +8,6 @@ use super::{
     timed,
 };
 use evergate_proto::admin::{AddressHolding, ListAddressHistoryRequest};
-use serde_json::{Value, json};
 use std::net::IpAddr;
 use tonic::Status;
 
@@ -44,7 +43,7 @@ pub(super) async fn run(
     let response = client.list_address_history(timed(arguments, request)).await;
     let all = collect(response.map_err(failed)?).await.map_err(failed)?;
     let head = ["ADDRESS", "USER", "DEVICE", "FROM", "SINCE", "UNTIL"];
-    Ok(listed(arguments, &all, head, row, object))
+    Ok(listed(arguments, &all, head, row))
 }
 
 fn row(holding: &AddressHolding) -> [String; 6] {
@@ -57,11 +56,4 @@ fn row(holding: &AddressHolding) -> [String; 6] {
         moment(holding.since_ms),
         holding.until_ms.map_or_else(|| "-".to_owned(), moment),
     ]
-}
-
-fn object(holding: &AddressHolding) -> Value {
-    json!({
-        "address": holding.address, "user": holding.user, "device": holding.device,
-        "from": holding.from, "since_ms": holding.since_ms, "until_ms": holding.until_ms,
-    })
 }

@@ -10,7 +10,7 @@ use super::{
 use crate::password;
 use evergate_ike::certificate::Certificate;
 use evergate_proto::admin::{
-    CertificateRecord, ChangeUsersCaRequest, GetUsersCaRequest, ImportedCa,
+    CertificateRecord, ChangeUsersCaRequest, ChangeUsersCaResponse, GetUsersCaRequest, ImportedCa,
     IssueCertificateRequest, IssueCertificateResponse, Issuer, change_users_ca_request::Change,
 };
 use evergate_provision::{
@@ -19,7 +19,7 @@ use evergate_provision::{
     files::{self, Readers},
 };
 use evergate_text::show::now;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Subcommand)]
@@ -92,29 +92,24 @@ pub(super) async fn run(
             "The CA is deleted. Make a new backup, since earlier ones have it.",
         ),
     };
-    let warnings = change(client, arguments, wanted).await?;
-    let text = with_remarks(arguments, format!("{result}\n"), &warned(&warnings));
-    Ok(either(
-        arguments.json,
-        &json!({ "warnings": warnings }),
-        text,
-    ))
+    let done = change(client, arguments, wanted).await?;
+    let text = with_remarks(arguments, format!("{result}\n"), &warned(&done.warnings));
+    Ok(arguments.show(&done, text))
 }
 
-/// Makes a change, and returns the warnings.
+/// Makes a change.
 pub(super) async fn change(
     client: &mut Client,
     arguments: &CtlArgs,
     wanted: Change,
-) -> Result<Vec<String>, CtlError> {
+) -> Result<ChangeUsersCaResponse, CtlError> {
     let request = ChangeUsersCaRequest {
         change: Some(wanted),
     };
     let done = client.change_users_ca(timed(arguments, request)).await;
     Ok(done
         .map_err(|status| error_message(arguments, &status))?
-        .into_inner()
-        .warnings)
+        .into_inner())
 }
 
 /// Generates a key, and has it certified on these terms.
@@ -209,11 +204,7 @@ async fn list(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlErr
         [] => "the cluster keeps no users' CA\n".to_owned(),
         all => Vec::from_iter(all.iter().map(describe)).join("\nits successor: "),
     };
-    Ok(either(
-        arguments.json,
-        &issuers.iter().map(object).collect(),
-        text,
-    ))
+    Ok(arguments.show_all(&issuers, text))
 }
 
 fn status(record: &CertificateRecord) -> &'static str {
@@ -243,17 +234,4 @@ fn describe(issuer: &Issuer) -> String {
         moment(issuer.not_after_ms),
         table(["NAME", "SERIAL", "EXPIRES", "STATUS"], rows.collect())
     )
-}
-
-fn object(issuer: &Issuer) -> Value {
-    let issued = issuer.issued.iter().map(|record| {
-        json!({
-            "name": record.name, "serial": record.serial, "not_after_ms": record.not_after_ms,
-            "status": status(record),
-        })
-    });
-    json!({
-        "name": issuer.name, "permitted": issuer.permitted, "not_after_ms": issuer.not_after_ms,
-        "issued": Value::from_iter(issued),
-    })
 }

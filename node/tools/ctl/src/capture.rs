@@ -4,7 +4,6 @@ use super::{Client, CtlArgs, CtlError, error_message, spi64, tables};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
 };
-use serde_json::json;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
     io::{self, IsTerminal, Write},
@@ -118,8 +117,10 @@ fn summary(arguments: &CtlArgs, end: Option<&CaptureEnd>) -> String {
         }
         _ => format!("ended: {reason}\n"),
     };
-    let value = json!({ "packets": packets, "lost": lost, "reason": reason });
-    tables::either(arguments.json, &value, line)
+    match end {
+        Some(end) => arguments.show(end, line),
+        None => tables::either(arguments.json, &serde_json::Value::Null, line),
+    }
 }
 
 /// Output files of a capture. Access is owner-only because they contain cleartext packets.

@@ -1,17 +1,16 @@
 //! Commands about the cluster.
 
 use super::{
-    Client, CtlArgs, CtlArgumentError, CtlCommand, CtlError, error_message, tables::either, timed,
+    Client, CtlArgs, CtlArgumentError, CtlCommand, CtlError, error_message, tables::table, timed,
     token_output, warned, with_remarks,
 };
 use evergate_files::Readers;
 use evergate_proto::admin::{
-    AddMemberRequest, AddMemberResponse, DiagnoseRequest, DiagnoseResponse, DrainMemberRequest,
-    ListGatewaysRequest, ListKeysRequest, ListMembersRequest, Member, MemberStage,
-    MoveGatewayRequest, PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse,
-    SetMemberAddressRequest, Severity,
+    AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
+    ListKeysRequest, ListMembersRequest, Member, MemberStage, MoveGatewayRequest,
+    PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, SetMemberAddressRequest,
+    Severity,
 };
-use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -154,23 +153,17 @@ async fn member(
         MemberCommand::Promote { name } => {
             let request = PromoteMemberRequest { name: name.clone() };
             let done = client.promote_member(timed(arguments, request)).await?;
-            let warnings = done.into_inner().warnings;
-            let value = json!({ "member": name, "voter": true, "warnings": warnings });
-            let text = with_remarks(arguments, format!("{name} votes\n"), &warned(&warnings));
-            Ok(either(arguments.json, &value, text))
+            let warnings = &done.get_ref().warnings;
+            let text = with_remarks(arguments, format!("{name} votes\n"), &warned(warnings));
+            Ok(arguments.show(done.get_ref(), text))
         }
         MemberCommand::SetAddress { name, address } => {
             let request = SetMemberAddressRequest {
                 name: name.clone(),
                 address: address.clone(),
             };
-            client.set_member_address(timed(arguments, request)).await?;
-            let value = json!({ "member": name, "address": address });
-            Ok(either(
-                arguments.json,
-                &value,
-                format!("{name} is expected at {address}\n"),
-            ))
+            let done = client.set_member_address(timed(arguments, request)).await?;
+            Ok(arguments.show(done.get_ref(), format!("{name} is expected at {address}\n")))
         }
         MemberCommand::Remove { name, force } => remove(client, arguments, name, *force).await,
     }
@@ -192,7 +185,7 @@ async fn remove(
         withdrawn,
         warnings,
         known_secrets,
-    } = done.into_inner();
+    } = done.get_ref().clone();
     let mut text = match withdrawn {
         true => format!("the token for {name} was revoked\n"),
         false => format!("{name} is removed, {moved} gateways moved\n"),
@@ -205,12 +198,8 @@ async fn remove(
     } else if !withdrawn {
         text += "The host knows none of the cluster's secrets.\n";
     }
-    let value = json!({
-        "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings,
-        "known_secrets": known_secrets,
-    });
     let text = with_remarks(arguments, text, &warned(&warnings));
-    Ok(either(arguments.json, &value, text))
+    Ok(arguments.show(done.get_ref(), text))
 }
 
 /// Requests a join token. Standard output holds only the token, so that it can go to a file.
@@ -220,11 +209,9 @@ async fn add(
     request: AddMemberRequest,
     out: Option<&Path>,
 ) -> Result<String, Status> {
-    let name = request.name.clone();
     let made = client.add_member(timed(arguments, request)).await?;
-    let AddMemberResponse { token, warnings } = made.into_inner();
-    let value = json!({ "member": name, "token": token, "warnings": warnings });
-    let text = token_output(arguments, (token.as_str(), value), out, Readers::Service)?;
+    let AddMemberResponse { token, warnings } = made.get_ref().clone();
+    let text = token_output(arguments, &token, made.get_ref(), out, Readers::Service)?;
     Ok(with_remarks(arguments, text, &warned(&warnings)))
 }
 
@@ -233,7 +220,6 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
     match &arguments.command {
         CtlCommand::Members => members(client, arguments).await,
         CtlCommand::Member(command) => member(client, arguments, command).await,
-        CtlCommand::Load => load(client, arguments).await,
         CtlCommand::Gateways => gateways(client, arguments).await,
         CtlCommand::Keys => keys(client, arguments).await,
         CtlCommand::Move { gateway, member } => {
@@ -264,14 +250,6 @@ pub(super) fn role(m: &Member) -> &'static str {
 async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListMembersRequest {});
     let all = client.list_members(request).await?.into_inner().members;
-    let json: Value = all
-        .iter()
-        .map(|m| {
-            json!({ "name": m.name, "address": m.address, "voter": m.voter, "leader": m.leader, "draining": m.draining,
-                    "gateways": m.gateways, "acknowledged_ms": m.acknowledged_ms, "lag": m.lag, "zone": m.zone, "weight": m.weight,
-                    "stage": stage(m.stage()), "arbiter": m.arbiter, "keys": m.keys })
-        })
-        .collect();
     let rows = all.iter().map(|m| {
         let heard = m
             .acknowledged_ms
@@ -290,44 +268,18 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             } else {
                 m.weight.to_string()
             },
-            draining.to_owned(),
-        ]
-    });
-    let head = [
-        "MEMBER", "ADDRESS", "ROLE", "GATEWAYS", "HEARD", "LAG", "ZONE", "WEIGHT", "",
-    ];
-    Ok(either(arguments.json, &json, table(head, rows.collect())))
-}
-
-async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
-    let request = timed(arguments, ListMembersRequest {});
-    let mut all = client.list_members(request).await?.into_inner().members;
-    all.retain(|m| !m.arbiter);
-    let json: Value = all
-        .iter()
-        .map(|m| {
-            json!({
-                "member": m.name,
-                "weight": m.weight,
-                "ike_sas": m.ike_sas,
-                "setups_per_second": m.setups_per_second,
-                "megabits_per_second": m.megabits_per_second,
-                "cpu_percent": m.cpu_percent,
-            })
-        })
-        .collect();
-    let rows = all.iter().map(|m| {
-        [
-            m.name.clone(),
-            m.weight.to_string(),
             m.ike_sas.to_string(),
             m.setups_per_second.to_string(),
             m.megabits_per_second.to_string(),
             format!("{} %", m.cpu_percent),
+            draining.to_owned(),
         ]
     });
-    let head = ["MEMBER", "WEIGHT", "IKE", "NEW/S", "MBIT/S", "CPU"];
-    Ok(either(arguments.json, &json, table(head, rows.collect())))
+    let head = [
+        "MEMBER", "ADDRESS", "ROLE", "GATEWAYS", "HEARD", "LAG", "ZONE", "WEIGHT", "IKE", "NEW/S",
+        "MBIT/S", "CPU", "",
+    ];
+    Ok(arguments.show_all(&all, table(head, rows.collect())))
 }
 
 fn severity(severity: Severity) -> &'static str {
@@ -336,33 +288,6 @@ fn severity(severity: Severity) -> &'static str {
         Severity::Warning => "warning",
         Severity::Info | Severity::Unspecified => "info",
     }
-}
-
-fn diagnosis_object(told: &DiagnoseResponse) -> Value {
-    let findings: Value = told
-        .findings
-        .iter()
-        .map(|f| {
-            json!({
-                "severity": severity(f.severity()), "member": f.member, "subject": f.subject,
-                "text": f.text, "remedy": f.remedy,
-            })
-        })
-        .collect();
-    let lease = told.lease.as_ref().map(|l| {
-        json!({
-            "lease_ms": l.lease_ms, "recommended_ms": l.recommended_ms, "longest_delay_ms": l.longest_delay_ms,
-            "member": l.member, "observed_seconds": l.observed_seconds,
-        })
-    });
-    let traffic = told
-        .traffic
-        .as_ref()
-        .map(|t| json!({ "passing": t.passing, "text": t.text }));
-    json!({
-        "traffic": traffic, "members": told.members, "unexamined": told.unexamined,
-        "findings": findings, "lease": lease, "backup_age_ms": told.backup_age_ms,
-    })
 }
 
 /// Returns the doctor's report, as [`CtlError::Unhealthy`] if it has an error.
@@ -378,7 +303,6 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
             .findings
             .iter()
             .any(|f| f.severity() == Severity::Error);
-    let json = diagnosis_object(&told);
     let line = |f: &evergate_proto::admin::Finding| {
         let who = if f.member.is_empty() {
             "cluster"
@@ -414,7 +338,7 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
         Some(age) => format!("the last backup is {} old\n", super::tables::duration(age)),
         None => "no backup is known to this member\n".to_owned(),
     };
-    text.extend(told.lease.map(|l| {
+    text.extend(told.lease.as_ref().map(|l| {
         let advice = match l.recommended_ms == l.lease_ms {
             true => format!("the lease of {} ms is as recommended", l.lease_ms),
             false => format!(
@@ -424,10 +348,10 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
         };
         let observed = super::tables::duration(l.observed_seconds.saturating_mul(1000));
         let delay = l.longest_delay_ms;
-        let member = l.member;
+        let member = &l.member;
         format!("{advice}; in {observed}, renewals were at most {delay} ms late, at {member}\n")
     }));
-    let report = either(arguments.json, &json, text);
+    let report = arguments.show(&told, text);
     match has_error {
         true => Err(CtlError::Unhealthy(report)),
         false => Ok(report),
@@ -437,12 +361,6 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
 async fn keys(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListKeysRequest {});
     let all = client.list_keys(request).await?.into_inner().keys;
-    let json: Value = all
-        .iter()
-        .map(|k| {
-            json!({ "member": k.member, "key": k.key, "used": k.used, "first": k.first, "needed": k.needed })
-        })
-        .collect();
     let rows = all.iter().map(|k| {
         let use_of = match (k.used, k.first) {
             (true, _) => "used",
@@ -458,7 +376,7 @@ async fn keys(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status
         ]
     });
     let text = table(["MEMBER", "KEY", "", ""], rows.collect());
-    Ok(either(arguments.json, &json, text))
+    Ok(arguments.show_all(&all, text))
 }
 
 fn shown(text: &str) -> String {
@@ -479,13 +397,6 @@ fn stage(stage: MemberStage) -> &'static str {
 async fn gateways(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let request = timed(arguments, ListGatewaysRequest {});
     let all = client.list_gateways(request).await?.into_inner().gateways;
-    let json: Value = all
-        .iter()
-        .map(|g| {
-            json!({ "name": g.name, "id": g.id, "epoch": g.epoch, "member": g.member, "outer": g.outer, "inner": g.inner,
-                    "ike_sas": g.ike_sas, "children": g.children, "shared": g.shared })
-        })
-        .collect();
     let rows = all.iter().map(|g| {
         let outer = g.outer.join(" ") + if g.shared { " (shared)" } else { "" };
         [
@@ -506,7 +417,7 @@ async fn gateways(client: &mut Client, arguments: &CtlArgs) -> Result<String, St
     {
         text += &format!("\n{}\n", traffic.text);
     }
-    Ok(either(arguments.json, &json, text))
+    Ok(arguments.show_all(&all, text))
 }
 
 async fn move_gateway(
@@ -520,10 +431,9 @@ async fn move_gateway(
         member: member.to_owned(),
     };
     let moved = client.move_gateway(timed(arguments, request)).await?;
-    let epoch = moved.into_inner().epoch;
+    let epoch = moved.get_ref().epoch;
     let line = format!("gateway {gateway} is owned by {member}, in epoch {epoch}\n");
-    let value = json!({ "gateway": gateway, "member": member, "epoch": epoch });
-    Ok(either(arguments.json, &value, line))
+    Ok(arguments.show(moved.get_ref(), line))
 }
 
 async fn drain(
@@ -538,46 +448,11 @@ async fn drain(
         until_restart: false,
     };
     let drained = client.drain_member(timed(arguments, request)).await?;
-    let moved = drained.into_inner().moved;
+    let moved = drained.get_ref().moved;
     let line = if undo {
         format!("{member} may have gateways again\n")
     } else {
         format!("{member} has no gateways any more, {moved} moved\n")
     };
-    let value = json!({ "member": member, "draining": !undo, "moved": moved });
-    Ok(either(arguments.json, &value, line))
-}
-
-/// Columns as wide as their widest cell.
-fn table<const N: usize>(head: [&str; N], rows: Vec<[String; N]>) -> String {
-    let head = head.map(str::to_owned);
-    let width = |at: usize| {
-        let cells = rows
-            .iter()
-            .chain([&head])
-            .map(|row| row[at].chars().count());
-        cells.max().unwrap_or_default()
-    };
-    let widths: [usize; N] = std::array::from_fn(width);
-    let line = |row: &[String; N]| {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, w)| format!("{cell:<w$}"));
-        let line = cells.collect::<Vec<_>>().join("  ");
-        format!("{}\n", line.trim_end())
-    };
-    std::iter::once(&head).chain(&rows).map(line).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_are_as_wide_as_their_widest_cell() {
-        let text = |list: [&str; 2]| list.map(str::to_owned);
-        let rows = vec![text(["a", "bb"]), text(["cccc", ""])];
-        assert_eq!(table(["X", "Y"], rows), "X     Y\na     bb\ncccc\n");
-    }
+    Ok(arguments.show(drained.get_ref(), line))
 }

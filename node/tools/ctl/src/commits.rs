@@ -1,7 +1,6 @@
 //! Commit latencies, as shown by `status`.
 
-use evergate_proto::admin::{Commits, Latency};
-use serde_json::{Value, json};
+use evergate_proto::admin::Commits;
 
 /// Returns a percentile of proposal latency in microseconds, or zero if there were no proposals.
 fn percentile(commits: &Commits, percent: u64) -> u64 {
@@ -27,29 +26,13 @@ pub(super) fn text(commits: &Commits) -> String {
     )
 }
 
-/// Formats the statistics as JSON, with the histogram so that two samples can be subtracted.
-pub(super) fn json(commits: &Commits) -> Value {
-    json!({
-        "entries": commits.entries,
-        "snapshots": commits.snapshots,
-        "median_us": percentile(commits, 50),
-        "p99_us": percentile(commits, 99),
-        "worst_us": percentile(commits, 100),
-        "latencies_us": histogram(&commits.latencies),
-    })
-}
-
-/// Formats a histogram as pairs of microseconds and a count.
-pub(super) fn histogram(all: &[Latency]) -> Value {
-    all.iter().map(|l| json!([l.micros, l.count])).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_proto::admin::Latency;
 
     #[test]
-    fn the_histogram_is_shown_in_a_line_and_in_full() {
+    fn the_histogram_is_shown_in_a_line() {
         let latency = |(micros, count)| Latency { micros, count };
         let commits = Commits {
             entries: 7,
@@ -60,11 +43,5 @@ mod tests {
             text(&commits),
             "7 entries, 1 snapshots; a proposal took 1.0 ms (median), 5.0 ms (99 %), 90.0 ms (worst)"
         );
-        let value = json(&commits);
-        assert_eq!(
-            (&value["p99_us"], &value["latencies_us"][2]),
-            (&json!(5000), &json!([90_000, 1]))
-        );
-        assert_eq!(json(&Commits::default())["worst_us"], 0);
     }
 }

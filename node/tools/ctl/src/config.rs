@@ -5,9 +5,7 @@ use super::{
     error::CtlError,
     error_message,
     listed::{listed, moment},
-    losses, resources,
-    tables::either,
-    timed,
+    losses, resources, timed,
 };
 use evergate_config::{
     ConfigLoadError, Problem, Sources,
@@ -19,7 +17,6 @@ use evergate_proto::admin::{
     DiffRevisionsRequest, IncludedFile, ListRevisionsRequest, NamedFile, PolicyChange,
     ResourceView, Revision, RollBackConfigRequest,
 };
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tonic::{Code, Status};
 
@@ -30,7 +27,7 @@ pub(super) enum ConfigCommand {
         /// The file, or - for standard input
         file: PathBuf,
         #[command(flatten)]
-        terms: Terms,
+        terms: ChangeArgs,
     },
     /// Validate a file and show the settings that it would change, or compare two versions
     Diff {
@@ -64,12 +61,12 @@ pub(super) enum ConfigCommand {
         /// The version; the one before the current one by default
         version: Option<u64>,
         #[command(flatten)]
-        terms: Terms,
+        terms: ChangeArgs,
     },
 }
 
 #[derive(Debug, Default, clap::Args)]
-pub(super) struct Terms {
+pub(super) struct ChangeArgs {
     /// Refuse if the affected part of the policy has changed since this version of the policy
     #[arg(long)]
     pub(super) expected_version: Option<u64>,
@@ -84,7 +81,7 @@ pub(super) struct Terms {
     pub(super) confirm_within: Option<u32>,
 }
 
-impl Terms {
+impl ChangeArgs {
     pub(super) fn options(&self) -> ChangeOptions {
         ChangeOptions {
             expected_version: self.expected_version,
@@ -109,14 +106,14 @@ pub(super) async fn run(
         ConfigCommand::Diff {
             file: Some(file), ..
         } => {
-            let terms = Terms {
+            let terms = ChangeArgs {
                 dry_run: true,
-                ..Terms::default()
+                ..ChangeArgs::default()
             };
             let trial = apply(client, arguments, file, &terms).await?;
             let text = differences(&trial.changes) + &losses::text(&trial, true);
             let text = super::with_remarks(arguments, text, &warnings(file, &trial));
-            Ok(either(arguments.json, &applied_object(&trial), text))
+            Ok(arguments.show(&trial, text))
         }
         ConfigCommand::Diff { from, to, .. } => {
             let request = DiffRevisionsRequest {
@@ -124,9 +121,8 @@ pub(super) async fn run(
                 to: *to,
             };
             let compared = client.diff_revisions(timed(arguments, request)).await;
-            let changes = compared.map_err(failed)?.into_inner().changes;
-            let value = json!({ "changes": changes.iter().map(change_object).collect::<Value>() });
-            Ok(either(arguments.json, &value, differences(&changes)))
+            let compared = compared.map_err(failed)?.into_inner();
+            Ok(arguments.show(&compared, differences(&compared.changes)))
         }
         ConfigCommand::Show { version, defaults } => {
             let view = ResourceView {
@@ -139,14 +135,14 @@ pub(super) async fn run(
         }
         ConfigCommand::Confirm { version } => {
             let request = timed(arguments, ConfirmConfigRequest { version: *version });
-            let version = client
+            let done = client
                 .confirm_config(request)
                 .await
                 .map_err(failed)?
-                .get_ref()
-                .version;
+                .into_inner();
+            let version = done.version;
             let text = format!("policy version {version} confirmed\n");
-            Ok(either(arguments.json, &json!({ "version": version }), text))
+            Ok(arguments.show(&done, text))
         }
         ConfigCommand::History => history(client, arguments).await.map_err(failed),
         ConfigCommand::Rollback { version, terms } => {
@@ -168,7 +164,7 @@ async fn apply(
     client: &mut Client,
     arguments: &CtlArgs,
     file: &Path,
-    terms: &Terms,
+    terms: &ChangeArgs,
 ) -> Result<ApplyConfigResponse, CtlError> {
     let wrong = |e| CtlError::file("read", file.display(), e);
     let name = file.display().to_string();
@@ -204,7 +200,7 @@ pub(super) async fn send(
     arguments: &CtlArgs,
     (name, directory): (&str, &Path),
     sources: Sources,
-    terms: &Terms,
+    terms: &ChangeArgs,
 ) -> Result<ApplyConfigResponse, CtlError> {
     let (config, files) = parse_local(&sources, directory).map_err(|all| rejected(name, &all))?;
     let included = sources.included.into_iter().map(|file| IncludedFile {
@@ -255,12 +251,7 @@ async fn history(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             r.summary.clone(),
         ]
     };
-    Ok(listed(arguments, &all.get_ref().revisions, head, row, |r| {
-        json!({
-            "version": r.version, "applied_ms": r.applied_ms,
-            "author": r.author, "summary": r.summary,
-        })
-    }) + &pending(confirm_by_ms))
+    Ok(listed(arguments, &all.get_ref().revisions, head, row) + &pending(confirm_by_ms))
 }
 
 /// The reminder of a confirmation that is due by this time, if one is.
@@ -274,7 +265,11 @@ fn pending(confirm_by_ms: Option<u64>) -> String {
 }
 
 /// The report on a change of one resource, which names the keys that differ.
-pub(super) fn edited(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms) -> String {
+pub(super) fn edited(
+    arguments: &CtlArgs,
+    done: &ApplyConfigResponse,
+    terms: &ChangeArgs,
+) -> String {
     let remarks = warnings(Path::new(""), done);
     let text = super::with_remarks(arguments, differences(&done.changes), &remarks);
     concluded(arguments, done, terms, text)
@@ -293,7 +288,12 @@ fn warnings(file: &Path, done: &ApplyConfigResponse) -> String {
 }
 
 /// The report on what was changed, and the resulting version. Warnings refer to `file`.
-fn applied(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms, file: &Path) -> String {
+fn applied(
+    arguments: &CtlArgs,
+    done: &ApplyConfigResponse,
+    terms: &ChangeArgs,
+    file: &Path,
+) -> String {
     let changes: Vec<TableChange> = done.changes.iter().map(read_change).collect();
     let mut text = String::new();
     for part in by_kind(&changes) {
@@ -307,7 +307,7 @@ fn applied(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms, file:
 fn concluded(
     arguments: &CtlArgs,
     done: &ApplyConfigResponse,
-    terms: &Terms,
+    terms: &ChangeArgs,
     mut text: String,
 ) -> String {
     text += &losses::text(done, terms.dry_run);
@@ -317,16 +317,7 @@ fn concluded(
         (_, false) => format!("policy version {} unchanged\n", done.version),
     };
     text += &pending(done.confirm_by_ms);
-    either(arguments.json, &applied_object(done), text)
-}
-
-fn applied_object(done: &ApplyConfigResponse) -> Value {
-    json!({
-        "version": done.version, "changed": done.changed, "warnings": done.warnings,
-        "losses": done.losses.iter().map(losses::object).collect::<Value>(),
-        "loss_count": done.loss_count, "confirm_by_ms": done.confirm_by_ms,
-        "changes": done.changes.iter().map(change_object).collect::<Value>(),
-    })
+    arguments.show(done, text)
 }
 
 fn word(change: &PolicyChange) -> &'static str {
@@ -335,17 +326,6 @@ fn word(change: &PolicyChange) -> &'static str {
         ChangeKind::Removed => "removed",
         ChangeKind::Changed | ChangeKind::Unspecified => "changed",
     }
-}
-
-fn change_object(c: &PolicyChange) -> Value {
-    let settings = c
-        .settings
-        .iter()
-        .map(|s| json!({ "name": s.name, "before": s.before, "after": s.after }));
-    json!({
-        "change": word(c), "table": c.table, "name": c.name, "ike_sas": c.ike_sas,
-        "settings": settings.collect::<Value>(),
-    })
 }
 
 /// A line for each item, and below it the settings that go and come.

@@ -1,14 +1,13 @@
 //! `evergate ctl connections`: what is configured, whether it is up, and if not, why.
 
 use super::{
-    Client, CtlArgs, events,
+    Client, CtlArgs,
     listed::{Selection, collect, moment},
-    tables::{either, table},
+    tables::table,
     timed,
 };
 use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
 use evergate_text::show::now;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use tonic::Status;
 
@@ -39,13 +38,6 @@ pub(super) async fn run(
         after: wanted.selection.after.clone(),
     };
     let all = collect(client.list_connections(timed(arguments, request)).await?).await?;
-    if arguments.json {
-        return Ok(either(
-            true,
-            &all.iter().map(object).collect(),
-            String::new(),
-        ));
-    }
     let head = [
         "CONNECTION",
         "STATE",
@@ -77,7 +69,7 @@ pub(super) async fn run(
             text += &format!("\n{}", settings(connection));
         }
     }
-    Ok(text)
+    Ok(arguments.show_all(&all, text))
 }
 
 fn state(state: TunnelState) -> &'static str {
@@ -177,32 +169,4 @@ fn settings(connection: &Connection) -> String {
         sorted.map(move |(name, value)| [format!("{prefix}{name}"), value.clone()])
     });
     table(["SETTING", "VALUE"], rows.collect())
-}
-
-fn object(c: &Connection) -> Value {
-    let explanation = c.explanation.as_ref().map(
-        |e| json!({ "time_ms": e.time_ms, "remote": e.remote, "reason": e.reason, "text": e.text }),
-    );
-    json!({
-        "name": c.name, "state": state(c.state()), "ike_sas": c.ike_sas,
-        "settings": BTreeMap::from_iter(&c.settings),
-        "children": c.children.iter().map(child_object).collect::<Value>(),
-        "last_failure": c.last_failure.as_ref().map(events::object),
-        "explanation": explanation,
-        "observed": c.observed.as_ref().map(super::observed::object),
-    })
-}
-
-fn child_object(c: &ConnectionChild) -> Value {
-    let attempts = c.attempts.as_ref().map(|a| {
-        json!({
-            "down_since_ms": a.down_since_ms, "count": a.count, "next_ms": a.next_ms,
-            "gave_up": a.gave_up, "failure": a.failure,
-        })
-    });
-    json!({
-        "name": c.name, "state": state(c.state()), "child_sas": c.child_sas,
-        "wanted": c.wanted, "attempts": attempts,
-        "settings": BTreeMap::from_iter(&c.settings),
-    })
 }

@@ -13,7 +13,6 @@ use evergate_proto::admin::{
     CreateSignInCodeRequest, ListSessionsRequest, RevokeSessionsRequest, Role, Session,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use serde_json::json;
 use std::{env, fs, net::SocketAddr, time::Duration};
 use tonic::Status;
 
@@ -65,9 +64,8 @@ pub(super) async fn run(
         ConsoleCommand::Revoke { name } => {
             let request = RevokeSessionsRequest { name: name.clone() };
             let done = client.revoke_sessions(timed(arguments, request)).await?;
-            let count = done.into_inner().count;
-            let value = json!({ "name": name, "count": count });
-            Ok(either(arguments.json, &value, format!("{count} revoked\n")))
+            let count = done.get_ref().count;
+            Ok(arguments.show(done.get_ref(), format!("{count} revoked\n")))
         }
     }
 }
@@ -113,10 +111,9 @@ async fn link(
     if !made.restriction.is_empty() {
         remarks += &format!("warning: the link is {}\n", made.restriction);
     }
-    let value = json!({
-        "link": link, "code": made.code, "name": name, "expires_at_ms": made.expires_at_ms,
-        "restriction": made.restriction, "fingerprint": fingerprint,
-    });
+    let mut value = evergate_json::of(&made);
+    value["link"] = link.as_str().into();
+    value["fingerprint"] = fingerprint.into();
     let result = either(arguments.json, &value, format!("{link}\n"));
     Ok(with_remarks(arguments, result, &remarks))
 }
@@ -155,12 +152,7 @@ fn sessions(arguments: &CtlArgs, all: &[Session]) -> String {
             s.creator.clone(),
         ]
     };
-    listed(arguments, all, head, row, |s| {
-        json!({
-            "name": s.name, "role": role_name(s.role()), "unused_code": s.unused_code,
-            "created_ms": s.created_ms, "expires_at_ms": s.expires_at_ms, "creator": s.creator,
-        })
-    })
+    listed(arguments, all, head, row)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::{
     Client, CtlArgs,
-    config::{Terms, send},
+    config::{ChangeArgs, send},
     error::CtlError,
     losses, resources,
 };
@@ -121,10 +121,10 @@ impl Draft {
         arguments: &CtlArgs,
         dry_run: bool,
     ) -> Result<ApplyConfigResponse, CtlError> {
-        let terms = Terms {
+        let terms = ChangeArgs {
             expected_version: self.version,
             dry_run,
-            ..Terms::default()
+            ..ChangeArgs::default()
         };
         let directory = std::env::current_dir();
         let directory =

@@ -5,7 +5,6 @@ use super::{
     timed,
 };
 use evergate_proto::admin::{Event, GetStatusRequest, WatchEventsRequest};
-use serde_json::{Value, json};
 use std::{
     io::{self, Write},
     time::{Duration, Instant},
@@ -109,7 +108,7 @@ async fn print(
         // A call that resumes must skip nothing.
         (request.after, request.last) = (Some(event.number), 0);
         let line = if arguments.json {
-            object(&event).to_string()
+            evergate_json::of(&event).to_string()
         } else {
             line(&event)
         };
@@ -143,15 +142,4 @@ fn line(event: &Event) -> String {
         event.kind,
         event.text
     )
-}
-
-/// An event in JSON.
-pub(super) fn object(e: &Event) -> Value {
-    json!({
-        "number": e.number, "generation": e.generation, "time_ms": e.time_ms, "kind": e.kind,
-        "reason": e.reason, "text": e.text, "member": e.member, "gateway": e.gateway,
-        "epoch": e.epoch, "ike": e.ike.map(tables::spi64), "connection": e.connection,
-        "remote": e.remote, "remote_id": e.remote_id, "peer_vips": e.peer_vips,
-        "child": e.child.map(tables::spi32), "child_name": e.child_name, "missed": e.missed,
-    })
 }

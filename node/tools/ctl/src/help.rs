@@ -16,10 +16,10 @@ const TASKS: [(&str, &str); 7] = [
         "remote-access user profile portal oidc access pools leases",
     ),
     ("Policy", "config get set edit delete reload algorithms"),
-    ("Certificates", "certificates renew authorities ca"),
+    ("Certificates", "certificates renew ca"),
     (
         "Cluster",
-        "members member gateways move drain redirect load topology takeovers wait upgrade keys backup",
+        "members member gateways move drain redirect topology takeovers wait upgrade keys backup",
     ),
     ("Administrators", "console whoami token audit"),
 ];

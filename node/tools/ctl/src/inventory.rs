@@ -3,16 +3,14 @@
 use super::{
     Client, CtlArgs, connections,
     listed::{collect, listed, moment},
-    tables::{either, spi64, table},
+    tables::{spi64, table},
     timed,
 };
 use evergate_proto::admin::{
-    AcmeStatus, Alert, Authority, BlockedLogin, BlockedSource, Certificate, Lease,
-    ListAlertsRequest, ListAlgorithmsRequest, ListAuthoritiesRequest, ListBlockedRequest,
-    ListCertificatesRequest, ListLeasesRequest, ListPoolsRequest, Pool, RenewCertificateRequest,
-    UnblockRequest,
+    AcmeStatus, Alert, BlockedLogin, BlockedSource, Certificate, Lease, ListAlertsRequest,
+    ListAlgorithmsRequest, ListBlockedRequest, ListCertificatesRequest, ListLeasesRequest,
+    ListPoolsRequest, Pool, RenewCertificateRequest, UnblockRequest,
 };
-use serde_json::{Map, Value, json};
 use tonic::Status;
 
 #[derive(Debug, clap::Subcommand)]
@@ -43,8 +41,6 @@ pub(super) enum InventoryCommand {
         /// The name of its entry in the policy
         name: String,
     },
-    /// List the certification authorities
-    Authorities,
     /// List the algorithms that proposals may name
     Algorithms,
     /// List the alerts that are raised
@@ -87,11 +83,10 @@ pub(super) async fn run(
         InventoryCommand::Certificates => certificates(client, arguments).await,
         InventoryCommand::Renew { name } => {
             let request = RenewCertificateRequest { name: name.clone() };
-            client.renew_certificate(timed(arguments, request)).await?;
+            let done = client.renew_certificate(timed(arguments, request)).await?;
             let text = format!("ordering {name}; `ctl certificates` shows the result\n");
-            Ok(either(arguments.json, &json!({ "name": name }), text))
+            Ok(arguments.show(done.get_ref(), text))
         }
-        InventoryCommand::Authorities => authorities(client, arguments).await,
         InventoryCommand::Algorithms => algorithms(client, arguments).await,
         InventoryCommand::Alerts => alerts(client, arguments).await,
         InventoryCommand::Blocked => blocked(client, arguments).await,
@@ -109,9 +104,7 @@ pub(super) async fn run(
                 done.count, done.logins
             );
             let text = super::with_remarks(arguments, text, &silent(&done.silent));
-            let value =
-                json!({ "count": done.count, "logins": done.logins, "silent": done.silent });
-            Ok(either(arguments.json, &value, text))
+            Ok(arguments.show(&done, text))
         }
     }
 }
@@ -143,12 +136,7 @@ async fn pools(client: &mut Client, arguments: &CtlArgs) -> Result<String, Statu
             p.dns.join(","),
         ]
     };
-    Ok(listed(arguments, &all.get_ref().pools, head, row, |p| {
-        json!({
-            "name": p.name, "first": p.first, "last": p.last,
-            "size": p.size, "leased": p.leased, "dns": p.dns,
-        })
-    }))
+    Ok(listed(arguments, &all.get_ref().pools, head, row))
 }
 
 async fn leases(
@@ -167,13 +155,7 @@ async fn leases(
             ikes(l).join(","),
         ]
     };
-    Ok(listed(
-        arguments,
-        &all,
-        head,
-        row,
-        |l| json!({ "address": l.address, "pool": l.pool, "identity": l.identity, "ikes": ikes(l) }),
-    ))
+    Ok(listed(arguments, &all, head, row))
 }
 
 async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
@@ -195,19 +177,7 @@ async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String
             c.used_by.join("; "),
         ]
     };
-    let mut text = listed(arguments, &all, head, row, |c| {
-        let acme = c.acme.as_ref().map(|a| {
-            json!({
-                "name": a.name, "ordering": a.ordering, "next_order_ms": a.next_order_ms,
-                "failures": a.failures, "error": a.error,
-            })
-        });
-        json!({
-            "subject": c.subject, "issuer": c.issuer, "serial": c.serial, "names": c.names,
-            "key": c.key, "not_before_ms": c.not_before_ms, "not_after_ms": c.not_after_ms,
-            "ca": c.ca, "used_by": c.used_by, "acme": acme,
-        })
-    });
+    let mut text = listed(arguments, &all, head, row);
     if !arguments.json {
         text.extend(all.iter().filter_map(|c| c.acme.as_ref()).map(orders));
     }
@@ -227,58 +197,26 @@ fn orders(status: &AcmeStatus) -> String {
     format!("acme {}: {next}{failed}\n", status.name)
 }
 
-async fn authorities(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
-    let all = client
-        .list_authorities(timed(arguments, ListAuthoritiesRequest {}))
-        .await?;
-    let head = ["AUTHORITY", "SUBJECT", "EXPIRES", "CRL", "OCSP"];
-    let row = |a: &Authority| {
-        [
-            a.name.clone(),
-            a.subject.clone(),
-            moment(a.not_after_ms),
-            a.crl_uris.join(","),
-            a.ocsp_uris.join(","),
-        ]
-    };
-    Ok(listed(
-        arguments,
-        &all.get_ref().authorities,
-        head,
-        row,
-        |a| {
-            json!({
-                "name": a.name, "subject": a.subject, "not_after_ms": a.not_after_ms,
-                "crl_uris": a.crl_uris, "ocsp_uris": a.ocsp_uris,
-            })
-        },
-    ))
-}
-
 async fn algorithms(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let all = client
         .list_algorithms(timed(arguments, ListAlgorithmsRequest {}))
         .await?
         .into_inner();
     let defaults = [
-        ("default-ike".into(), all.default_ike),
-        ("default-esp".into(), all.default_esp),
+        ("default-ike".into(), &all.default_ike),
+        ("default-esp".into(), &all.default_esp),
     ];
     let lists: Vec<_> = all
         .types
-        .into_iter()
-        .map(|t| (t.name, t.keywords))
+        .iter()
+        .map(|t| (t.name.clone(), &t.keywords))
         .chain(defaults)
         .collect();
     let rows = lists
         .iter()
         .map(|(name, words)| [name.clone(), words.join(" ")]);
     let text = table(["TYPE", "KEYWORDS"], rows.collect());
-    let value: Map<_, _> = lists
-        .into_iter()
-        .map(|(name, words)| (name, words.into()))
-        .collect();
-    Ok(either(arguments.json, &value.into(), text))
+    Ok(arguments.show(&all, text))
 }
 
 async fn alerts(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
@@ -291,7 +229,6 @@ async fn alerts(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         &all.get_ref().alerts,
         ["ALERT", "SINCE", "WHAT"],
         row,
-        |a| json!({ "name": a.name, "subject": a.subject, "text": a.text, "since_ms": a.since_ms }),
     ))
 }
 
@@ -320,12 +257,6 @@ async fn blocked(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             all.logins.iter().map(row).collect(),
         );
     }
-    let login =
-        |l: &BlockedLogin| json!({ "user": l.user, "network": l.network, "wait_ms": l.wait_ms });
-    let logins: Value = all.logins.iter().map(login).collect();
-    let object = |s: &BlockedSource| json!({ "network": s.network, "member": s.member, "ike_sas": s.ike_sas });
-    let sources: Value = all.sources.iter().map(object).collect();
-    let value = json!({ "sources": sources, "logins": logins, "silent": all.silent });
     let text = super::with_remarks(arguments, text, &silent(&all.silent));
-    Ok(either(arguments.json, &value, text))
+    Ok(arguments.show(&all, text))
 }

@@ -51,7 +51,7 @@ use evergate_proto::admin::{
     rekey_request, terminate_request,
 };
 use evergate_text::show::now;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{
     io::Write,
     path::{Path, PathBuf},
@@ -143,13 +143,11 @@ enum CtlCommand {
     /// Sign in to the web console, and manage its sessions
     #[command(subcommand)]
     Console(console::ConsoleCommand),
-    /// List the members of the cluster
+    /// List the members of the cluster, with their roles and their load
     Members,
     /// Add, promote, replace or remove members
     #[command(subcommand)]
     Member(cluster::MemberCommand),
-    /// Show the members' load, which decides where peers are redirected to
-    Load,
     /// List the virtual gateways and their owners
     Gateways,
     /// Move a virtual gateway to another member and wait for completion
@@ -377,7 +375,6 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways
-        | CtlCommand::Load
         | CtlCommand::Keys
         | CtlCommand::Move { .. }
         | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
@@ -393,7 +390,7 @@ async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
     let status = client
         .get_status(timed(arguments, GetStatusRequest {}))
         .await?;
-    let text = tables::status(&status.into_inner(), arguments.json);
+    let text = arguments.show(status.get_ref(), tables::status(status.get_ref()));
     if arguments.json {
         return Ok(text);
     }
@@ -424,7 +421,7 @@ async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<S
         user: wanted.user.clone(),
     };
     let sas = listed::collect(client.list_sas(timed(arguments, request)).await?).await?;
-    Ok(tables::sas(&sas, now(), arguments.json))
+    Ok(arguments.show_all(&sas, tables::sas(&sas, now())))
 }
 
 async fn initiate(
@@ -444,11 +441,7 @@ async fn initiate(
     let ike = tables::spi64(up.ike);
     let child = tables::spi32(up.child);
     let line = format!("Child SA {child} is up, in IKE SA {ike}\n");
-    Ok(tables::either(
-        arguments.json,
-        &json!({ "ike": ike, "child": child }),
-        line,
-    ))
+    Ok(arguments.show(&up, line))
 }
 
 async fn terminate(
@@ -471,11 +464,7 @@ async fn terminate(
         .into_inner();
     let mut line = format!("{} terminated\n", done.count);
     line.extend(done.advice.lines().map(|advice| format!("{advice}\n")));
-    Ok(tables::either(
-        arguments.json,
-        &json!({ "count": done.count }),
-        line,
-    ))
+    Ok(arguments.show(&done, line))
 }
 
 async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Result<String, Status> {
@@ -488,15 +477,11 @@ async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Resu
         target: Some(target_of),
         reauth: target.reauth,
     };
-    let new = client
-        .rekey(timed(arguments, request))
-        .await?
-        .into_inner()
-        .spi;
+    let done = client.rekey(timed(arguments, request)).await?.into_inner();
+    let new = done.spi;
     if new == 0 {
         let line = "the peer initiated the IKE SA and was asked to reauthenticate\n".to_owned();
-        let said = json!({ "spi": null });
-        return Ok(tables::either(arguments.json, &said, line));
+        return Ok(arguments.show(&done, line));
     }
     let spi = if of_ike {
         tables::spi64(new)
@@ -504,7 +489,7 @@ async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Resu
         format!("0x{new:08x}")
     };
     let line = format!("replaced by {spi}\n");
-    Ok(tables::either(arguments.json, &json!({ "spi": spi }), line))
+    Ok(arguments.show(&done, line))
 }
 
 /// Prints warnings and hints to standard error, and returns the result for standard output. JSON
@@ -527,10 +512,12 @@ fn warned(warnings: &[String]) -> String {
 /// The output of a command that has made a token: the token, unless it is written to `out`.
 fn token_output(
     arguments: &CtlArgs,
-    (token, mut value): (&str, Value),
+    token: &str,
+    response: &impl prost::Name,
     out: Option<&Path>,
     readers: Readers,
 ) -> Result<String, Status> {
+    let mut value = evergate_json::of(response);
     let line = format!("{token}\n");
     let Some(file) = out.filter(|file| !output::is_stdout(file)) else {
         return Ok(tables::either(arguments.json, &value, line));

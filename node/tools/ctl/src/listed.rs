@@ -2,6 +2,7 @@
 
 use super::{CtlArgs, tables};
 pub(super) use evergate_text::{moment, parse_moment};
+use prost::Name;
 use serde_json::Value;
 use tonic::{Response, Status, Streaming};
 
@@ -30,15 +31,32 @@ pub(super) async fn collect<T>(response: Response<Streaming<T>>) -> Result<Vec<T
 }
 
 /// A table with a row for each item, or an array with an object for each.
-pub(super) fn listed<T, const N: usize>(
+pub(super) fn listed<T: Name, const N: usize>(
     arguments: &CtlArgs,
     items: &[T],
     head: [&str; N],
     row: impl Fn(&T) -> [String; N],
-    object: impl Fn(&T) -> Value,
 ) -> String {
-    match arguments.json {
-        true => tables::either(true, &items.iter().map(object).collect(), String::new()),
-        false => tables::table(head, items.iter().map(row).collect()),
+    arguments.show_all(items, tables::table(head, items.iter().map(row).collect()))
+}
+
+impl CtlArgs {
+    /// The output for a response: its text, or with `--json` the response itself.
+    pub(super) fn show(&self, response: &impl Name, text: String) -> String {
+        match self.json {
+            true => format!("{:#}\n", evergate_json::of(response)),
+            false => text,
+        }
+    }
+
+    /// The same for the items of a list.
+    pub(super) fn show_all(&self, items: &[impl Name], text: String) -> String {
+        match self.json {
+            true => format!(
+                "{:#}\n",
+                Value::from_iter(items.iter().map(evergate_json::of))
+            ),
+            false => text,
+        }
     }
 }

@@ -1,8 +1,7 @@
 //! `ctl log-level`.
 
-use super::{Client, CtlArgs, tables, timed};
+use super::{Client, CtlArgs, timed};
 use evergate_proto::admin::SetLogFilterRequest;
-use serde_json::json;
 use tonic::Status;
 
 /// Sets the member's log filter if one is given, and shows the one in force.
@@ -18,6 +17,5 @@ pub(super) async fn run(
         true => format!("{}\n", now.filter),
         false => format!("{} (was {})\n", now.filter, now.previous),
     };
-    let value = json!({ "filter": now.filter, "previous": now.previous });
-    Ok(tables::either(arguments.json, &value, line))
+    Ok(arguments.show(&now, line))
 }

@@ -2,7 +2,6 @@
 
 use super::error::CtlError;
 use evergate_proto::admin::{ApplyConfigResponse, LostAccess};
-use serde_json::{Value, json};
 
 /// A heading and a line for each SA; nothing if there are none.
 pub(super) fn text(done: &ApplyConfigResponse, is_trial: bool) -> String {
@@ -44,14 +43,4 @@ fn line(lost: &LostAccess) -> String {
         None => format!("IKE SA {:#018x}", lost.ike_sa),
     };
     format!("  {remote_id}{user}, connection {connection:?}, {sa}: {reason}\n")
-}
-
-/// An SA in JSON.
-pub(super) fn object(lost: &LostAccess) -> Value {
-    json!({
-        "ike_sa": format!("{:#018x}", lost.ike_sa),
-        "child_sa": lost.child_sa.map(|spi| format!("{spi:#010x}")),
-        "connection": lost.connection, "remote_id": lost.remote_id, "user": lost.user,
-        "reason": lost.reason,
-    })
 }

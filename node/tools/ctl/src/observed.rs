@@ -1,14 +1,9 @@
 //! `evergate ctl trace`, and observations in lists.
 
-use super::{
-    Client, CtlArgs, CtlError, error_message,
-    tables::{duration, either},
-    timed,
-};
+use super::{Client, CtlArgs, CtlError, error_message, tables::duration, timed};
 use evergate_proto::admin::{
     ListAlertsRequest, Observation, TracePacketRequest, TraceStep, TrafficSummary,
 };
-use serde_json::{Value, json};
 
 /// Arguments of `evergate ctl trace`.
 #[derive(Debug, clap::Args)]
@@ -44,13 +39,7 @@ pub(super) async fn trace(
         format!("{result:5}{:11}{}\n", step.name, step.text)
     };
     let text = String::from_iter(traced.steps.iter().map(line)) + &traced.text + "\n";
-    let steps = traced
-        .steps
-        .iter()
-        .map(|s| json!({ "name": s.name, "passes": s.passes, "text": s.text }));
-    let json =
-        json!({ "passes": traced.passes, "text": traced.text, "steps": Value::from_iter(steps) });
-    let report = either(arguments.json, &json, text);
+    let report = arguments.show(&traced, text);
     match traced.passes {
         Some(true) => Ok(report),
         _ => Err(CtlError::Unhealthy(report)),
@@ -72,11 +61,4 @@ pub(super) fn cell(observed: Option<&Observation>, now_ms: u64) -> String {
         Some(at) => format!("{state} ({})", duration(now_ms.saturating_sub(at))),
         None => state.to_owned(),
     }
-}
-
-pub(super) fn object(seen: &Observation) -> Value {
-    json!({
-        "state": seen.state().label(), "outage": seen.outage, "text": seen.text,
-        "evidence_ms": seen.evidence_ms,
-    })
 }

@@ -1,10 +1,10 @@
 //! `evergate ctl oidc test`.
 
-use super::{Client, CtlArgs, error::CtlError, error_message, tables::either, timed};
+use super::{Client, CtlArgs, error::CtlError, error_message, timed};
 use evergate_proto::admin::{
     BeginProviderSignInRequest, FinishProviderSignInRequest, ProviderAnswer, ProviderTest,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io::{Write, stderr, stdin};
 
 #[derive(Debug, clap::Subcommand)]
@@ -62,7 +62,7 @@ pub(super) async fn run(
     let mut client = super::connect(arguments).await?;
     let tested = client.finish_provider_test(timed(arguments, request)).await;
     let tested = tested.map_err(failed)?.into_inner();
-    let report = either(arguments.json, &object(&tested), text(&tested));
+    let report = arguments.show(&tested, text(&tested));
     match tested.conclusions.iter().any(|found| found.is_failure) {
         true => Err(CtlError::Unhealthy(report)),
         false => Ok(report),
@@ -83,10 +83,4 @@ fn text(tested: &ProviderTest) -> String {
         format!("{mark:<7}{:<9}{}\n", found.subject, found.text)
     });
     answers.chain(conclusions).collect()
-}
-
-fn object(tested: &ProviderTest) -> Value {
-    let answers = tested.answers.iter().map(|answer| json!({ "source": answer.source, "claims": claims(answer), "remark": answer.remark }));
-    let conclusions = tested.conclusions.iter().map(|found| json!({ "subject": found.subject, "text": found.text, "is_failure": found.is_failure }));
-    json!({ "answers": Value::from_iter(answers), "conclusions": Value::from_iter(conclusions) })
 }

@@ -3,14 +3,13 @@
 use super::{
     Client, CtlArgs,
     listed::{listed, moment},
-    tables::{either, table},
+    tables::table,
     timed,
 };
 use evergate_proto::admin::{
     GetHistoryRequest, GetTopologyRequest, HistorySample, ListTakeoversRequest, MemberPath,
-    SinglePointOfFailure, Takeover, TakeoverPhase,
+    Takeover, TakeoverPhase,
 };
-use serde_json::{Value, json};
 use tonic::Status;
 
 #[derive(Debug, clap::Subcommand)]
@@ -51,16 +50,8 @@ async fn history(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             s.handshakes.to_string(),
         ]
     };
-    let object = |s: &HistorySample| {
-        json!({
-            "time_ms": s.time_ms, "step_ms": told.step_ms,
-            "bits_in_per_second": s.bits_in_per_second,
-            "bits_out_per_second": s.bits_out_per_second,
-            "ike_sas": s.ike_sas, "handshakes": s.handshakes,
-        })
-    };
     let head = ["UNTIL", "MBIT/S IN", "MBIT/S OUT", "IKE SAS", "HANDSHAKES"];
-    Ok(listed(arguments, &told.samples, head, row, object))
+    Ok(listed(arguments, &told.samples, head, row))
 }
 
 async fn topology(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
@@ -82,23 +73,7 @@ async fn topology(client: &mut Client, arguments: &CtlArgs) -> Result<String, St
     }
     let points = &told.single_points_of_failure;
     text.extend(points.iter().map(|p| format!("{}. {}\n", p.text, p.remedy)));
-    let path = |p: &MemberPath| {
-        json!({
-            "from": p.from, "to": p.to, "address": p.address, "down": p.down,
-            "round_trip_us": p.round_trip_us,
-        })
-    };
-    let point = |p: &SinglePointOfFailure| {
-        json!({
-            "kind": p.kind, "name": p.name, "text": p.text, "remedy": p.remedy,
-        })
-    };
-    let paths: Value = told.paths.iter().map(path).collect();
-    let points: Value = points.iter().map(point).collect();
-    let value = json!({
-        "paths": paths, "silent": told.silent, "single_points_of_failure": points,
-    });
-    Ok(either(arguments.json, &value, text))
+    Ok(arguments.show(&told, text))
 }
 
 async fn takeovers(
@@ -112,7 +87,7 @@ async fn takeovers(
     let head = [
         "BEGAN", "GATEWAY", "EPOCH", "FROM", "TO", "REASON", "IKE SAS", "GAP", "PHASES",
     ];
-    Ok(listed(arguments, &all, head, takeover_row, takeover_object))
+    Ok(listed(arguments, &all, head, takeover_row))
 }
 
 fn takeover_row(t: &Takeover) -> [String; 9] {
@@ -132,20 +107,6 @@ fn takeover_row(t: &Takeover) -> [String; 9] {
         },
         Vec::from_iter(t.phases.iter().map(phase)).join(", "),
     ]
-}
-
-fn takeover_object(t: &Takeover) -> Value {
-    let phase = |p: &TakeoverPhase| {
-        json!({
-            "name": p.name, "offset_us": p.offset_us, "duration_us": p.duration_us,
-        })
-    };
-    let phases: Value = t.phases.iter().map(phase).collect();
-    json!({
-        "gateway": t.gateway, "epoch": t.epoch, "from": t.from, "to": t.to, "reason": t.reason,
-        "text": t.text, "planned": t.planned, "began_ms": t.began_ms, "phases": phases,
-        "gap_us": t.gap_us, "finished": t.finished, "ike_sas": t.ike_sas,
-    })
 }
 
 fn millis(micros: u64) -> String {

@@ -1,17 +1,11 @@
 //! The commands of `evergate ctl user` that are about the portal: invitations, sign-ins and
 //! devices.
 
-use super::{
-    Client, CtlArgs, cluster,
-    listed::moment,
-    tables::{either, table},
-    timed, with_remarks,
-};
+use super::{Client, CtlArgs, cluster, listed::moment, tables::table, timed, with_remarks};
 use evergate_proto::admin::{
     Device, EndSignInRequest, GetPersonRequest, InviteUserRequest, Person, PersonTunnel,
     RemoveDeviceRequest, Restriction,
 };
-use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::Status;
 
@@ -64,31 +58,29 @@ pub(super) async fn run(
             let made = client.invite_user(timed(arguments, request)).await?;
             let link = &made.get_ref().link;
             let until = made.get_ref().expires_at_ms;
-            let value = json!({ "name": name, "link": link, "expires_at_ms": until });
-            let result = either(arguments.json, &value, format!("{link}\n"));
+            let result = arguments.show(made.get_ref(), format!("{link}\n"));
             let remark = format!("{name} can use this link once, until {}\n", moment(until));
             Ok(with_remarks(arguments, result, &remark))
         }
         PersonCommand::Show { name } => {
             let request = timed(arguments, GetPersonRequest { name });
             let person = client.get_person(request).await?.into_inner();
-            Ok(either(arguments.json, &object(&person), text(&person)))
+            Ok(arguments.show(&person, text(&person)))
         }
         PersonCommand::SignOut { name } => {
             let request = timed(arguments, EndSignInRequest { name: name.clone() });
-            client.end_sign_in(request).await?;
+            let done = client.end_sign_in(request).await?;
             let line = format!("user {name} is signed out\n");
-            Ok(either(arguments.json, &json!({ "name": name }), line))
+            Ok(arguments.show(done.get_ref(), line))
         }
         PersonCommand::RemoveDevice { login } => {
             let request = RemoveDeviceRequest {
                 login: login.clone(),
             };
             let removed = client.remove_device(timed(arguments, request)).await?;
-            let user = removed.into_inner().user;
+            let user = &removed.get_ref().user;
             let line = format!("device {login} of user {user} is removed\n");
-            let value = json!({ "login": login, "user": user });
-            Ok(either(arguments.json, &value, line))
+            Ok(arguments.show(removed.get_ref(), line))
         }
     }
 }
@@ -176,38 +168,6 @@ fn tunnel_row(tunnel: &PersonTunnel) -> [String; 4] {
     ]
 }
 
-fn object(person: &Person) -> Value {
-    let restriction = match person.restriction() {
-        Restriction::Unspecified => None,
-        Restriction::Barred => Some("barred"),
-        Restriction::ShutOut => Some("shut-out"),
-        Restriction::SignInLapsed => Some("sign-in-lapsed"),
-        Restriction::VolumeUsedUp => Some("volume-used-up"),
-    };
-    let devices = person.devices.iter().map(|device| {
-        json!({
-            "login": device.login, "label": device.label, "format": device.format,
-            "created_ms": device.created_ms, "last_login_ms": device.last_login_ms,
-        })
-    });
-    let tunnels = person.tunnels.iter().map(|tunnel| {
-        json!({
-            "device": tunnel.device, "from": tunnel.from, "addresses": tunnel.addresses,
-            "since_ms": tunnel.since_ms,
-        })
-    });
-    let (devices, tunnels): (Value, Value) = (devices.collect(), tunnels.collect());
-    json!({
-        "name": person.name, "groups": person.groups, "issuer": person.issuer,
-        "has_account": person.has_account, "invited_until_ms": person.invited_until_ms,
-        "fresh_until_ms": person.fresh_until_ms, "restriction": restriction,
-        "devices": devices, "tunnels": tunnels, "volume_used": person.volume_used,
-        "monthly_volume": person.monthly_volume, "rate": person.rate,
-        "destinations": person.destinations, "unchecked": person.unchecked,
-        "has_more_destinations": person.has_more_destinations,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -223,6 +183,5 @@ mod tests {
         };
         assert!(text(&person).contains("lapsed at 2001-09-09T01:46:40Z\n"));
         assert!(!text(&person).contains("issuer"));
-        assert_eq!(object(&person)["restriction"], "sign-in-lapsed");
     }
 }

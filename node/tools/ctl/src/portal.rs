@@ -78,9 +78,9 @@ pub(super) async fn run(
         PortalCommand::Reset { yes: _ } => {
             let request = super::timed(arguments, ResetAccountsRequest {});
             let done = client.reset_accounts(request).await;
-            done.map_err(|status| super::error_message(arguments, &status))?;
+            let done = done.map_err(|status| super::error_message(arguments, &status))?;
             let text = "All devices are removed. People sign in and add them again; those with local accounts need `ctl user invite` first.\n";
-            Ok(either(arguments.json, &json!({}), text.to_owned()))
+            Ok(arguments.show(done.get_ref(), text.to_owned()))
         }
     }
 }

@@ -5,7 +5,6 @@ use clap::{ArgGroup, value_parser};
 use evergate_proto::admin::{
     DrainGatewaysRequest, RedirectOutcome, RedirectRequest, RedirectedPeer,
 };
-use serde_json::{Value, json};
 use tonic::Status;
 
 /// Arguments of `ctl redirect`.
@@ -90,8 +89,8 @@ pub(super) async fn peers(
         percent: wanted.share,
         ..wanted.departure.request(wanted.gateway.clone())
     };
-    let (value, text) = report(&outcomes(client, request).await?);
-    Ok(tables::either(arguments.json, &value, text))
+    let peers = outcomes(client, request).await?;
+    Ok(arguments.show_all(&peers, report(&peers)))
 }
 
 /// Runs `ctl drain --redirect`. New peers are redirected first, so that the gateways stay empty.
@@ -107,18 +106,17 @@ pub(super) async fn drain(
         undo: wanted.undo,
     };
     let drained = client.drain_gateways(timed(arguments, request)).await?;
-    let gateways = drained.into_inner().gateways;
+    let gateways = &drained.get_ref().gateways;
     let names = gateways.join(", ");
-    let (mut value, text) = if wanted.undo {
-        (json!({}), format!("serving new peers again: {names}\n"))
-    } else {
-        let request = wanted.departure.request(gateways.clone());
-        let (value, text) = report(&outcomes(client, request).await?);
-        (value, format!("redirecting new peers: {names}\n{text}"))
-    };
-    value["gateways"] = gateways.into();
-    value["draining"] = (!wanted.undo).into();
-    Ok(tables::either(arguments.json, &value, text))
+    if wanted.undo {
+        return Ok(arguments.show(
+            drained.get_ref(),
+            format!("serving new peers again: {names}\n"),
+        ));
+    }
+    let peers = outcomes(client, wanted.departure.request(gateways.clone())).await?;
+    let text = format!("redirecting new peers: {names}\n{}", report(&peers));
+    Ok(arguments.show_all(&peers, text))
 }
 
 /// Collects the outcomes. The call has no deadline: the pace and the wait determine its duration.
@@ -136,17 +134,11 @@ async fn outcomes(
     Ok(peers)
 }
 
-/// The outcomes as JSON and as text.
-fn report(peers: &[RedirectedPeer]) -> (Value, String) {
+/// The outcomes as a table, and their counts.
+fn report(peers: &[RedirectedPeer]) -> String {
     let count = |wanted| peers.iter().filter(|p| outcome(p) == wanted).count();
     let [left, stayed, skipped, closed, lost] =
         ["left", "stayed", "skipped", "closed", "lost"].map(count);
-    let listed = peers.iter().map(|p| {
-        json!({ "ike": tables::spi64(p.ike), "remote_id": p.remote_id, "remote": p.remote,
-                "outcome": outcome(p), "to": p.to, "problem": p.problem })
-    });
-    let value = json!({ "left": left, "stayed": stayed, "skipped": skipped, "closed": closed,
-                        "lost": lost, "peers": listed.collect::<Value>() });
     let rows = peers.iter().map(|p| {
         let told = p.to.as_ref().map(|to| format!("redirected to {to}"));
         let detail = Vec::from_iter(told.into_iter().chain(p.problem.clone())).join(": ");
@@ -158,11 +150,8 @@ fn report(peers: &[RedirectedPeer]) -> (Value, String) {
         ]
     });
     let table = tables::table(["IKE SA", "PEER", "OUTCOME", "DETAIL"], rows.collect());
-    (
-        value,
-        format!(
-            "{table}{left} left, {stayed} stayed, {skipped} skipped, {closed} closed, {lost} lost\n"
-        ),
+    format!(
+        "{table}{left} left, {stayed} stayed, {skipped} skipped, {closed} closed, {lost} lost\n"
     )
 }
 

@@ -2,7 +2,6 @@
 
 use super::tables::{counted, spi32, table};
 use evergate_proto::admin::{GetStatusResponse, IkeSa, RelayedPackets};
-use serde_json::{Value, json};
 
 /// The lines of `status`, if the member reports on relaying.
 pub(super) fn rows(status: &GetStatusResponse) -> Vec<(&'static str, String)> {
@@ -30,21 +29,6 @@ pub(super) fn rows(status: &GetStatusResponse) -> Vec<(&'static str, String)> {
         ("relay out", kinds(sent)),
         ("by relay", share),
     ]
-}
-
-/// The counters of `status` as JSON.
-pub(super) fn json(status: &GetStatusResponse) -> Value {
-    let relaying = status.relaying.unwrap_or_default();
-    let kinds = |packets: Option<RelayedPackets>| {
-        let p = packets.unwrap_or_default();
-        json!({ "esp": p.esp, "ike": p.ike, "protected": p.protected, "replies": p.replies })
-    };
-    json!({
-        "sent": kinds(relaying.sent),
-        "received": kinds(relaying.received),
-        "child_sas": relaying.child_sas,
-        "moved_sas": relaying.moved_sas,
-    })
 }
 
 /// The number of packets that the member has relayed to others.
@@ -92,7 +76,6 @@ mod tests {
             }),
             ..GetStatusResponse::default()
         };
-        assert_eq!(json(&status)["received"]["esp"], esp);
         rows(&status).remove(2).1
     }
 

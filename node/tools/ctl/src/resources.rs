@@ -2,7 +2,7 @@
 
 use super::{
     Client, CtlArgs,
-    config::{Terms, edited},
+    config::{ChangeArgs, edited},
     error::CtlError,
     error_message,
     listed::{Selection, collect},
@@ -51,7 +51,7 @@ pub(super) enum ResourceCommand {
         /// The name of the entry
         name: Option<String>,
         #[command(flatten)]
-        terms: Terms,
+        terms: ChangeArgs,
     },
     /// Remove an entry of the policy
     Delete {
@@ -60,7 +60,7 @@ pub(super) enum ResourceCommand {
         /// The name of the entry
         name: Option<String>,
         #[command(flatten)]
-        terms: Terms,
+        terms: ChangeArgs,
     },
 }
 
@@ -82,7 +82,7 @@ pub(super) struct SetArgs {
     #[arg(long, value_name = "NAME")]
     before: Option<String>,
     #[command(flatten)]
-    terms: Terms,
+    terms: ChangeArgs,
 }
 
 pub(super) async fn run(
@@ -394,7 +394,7 @@ async fn edit(
     arguments: &CtlArgs,
     kind: PolicyTable,
     name: &str,
-    terms: &Terms,
+    terms: &ChangeArgs,
 ) -> Result<String, CtlError> {
     let resource = get(client, arguments, kind, name, ResourceView::default()).await?;
     let unwritable = |error| CtlError::file("write", "a temporary file", error);
@@ -455,7 +455,7 @@ async fn edit(
 
 fn report(
     arguments: &CtlArgs,
-    terms: &Terms,
+    terms: &ChangeArgs,
     done: Result<Response<ApplyConfigResponse>, Status>,
 ) -> Result<String, CtlError> {
     match done {

@@ -3,7 +3,7 @@
 
 use super::{
     Client, CtlArgs,
-    config::{Terms, edited},
+    config::{ChangeArgs, edited},
     draft::without_place,
     error::CtlError,
     error_message,
@@ -19,7 +19,7 @@ use evergate_proto::admin::{
 };
 use evergate_provision::site_key::{random_key, with_key};
 use ipnet::IpNet;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{net::IpAddr, path::PathBuf};
 use tonic::{Code, Status};
 
@@ -114,8 +114,7 @@ pub(super) async fn run(
                 return Ok(edited(arguments, &done, &terms));
             }
             let text = format!("{}removed {name:?}\n", losses::text(&done, false));
-            let value = json!({ "connection": name, "loss_count": done.loss_count });
-            Ok(either(arguments.json, &value, text))
+            Ok(arguments.show(&done, text))
         }
         SiteCommand::Settings { name, vendor } => {
             let request = GetPeerSettingsRequest {
@@ -124,34 +123,26 @@ pub(super) async fn run(
             };
             let settings = client.get_peer_settings(timed(arguments, request)).await;
             let settings = settings.map_err(failed)?.into_inner();
-            let value = json!({
-                "vendor": settings.vendor.as_ref().map(|vendor| &vendor.id),
-                "text": settings.text, "instructions": settings.instructions,
-            });
             let remarks = format!("{}\n", settings.instructions);
-            let text = with_remarks(arguments, settings.text, &remarks);
-            Ok(either(arguments.json, &value, text))
+            let text = with_remarks(arguments, settings.text.clone(), &remarks);
+            Ok(arguments.show(&settings, text))
         }
         SiteCommand::Vendors => {
             let listed = client
                 .list_vendors(timed(arguments, ListVendorsRequest {}))
                 .await;
             let all = listed.map_err(failed)?.into_inner().vendors;
-            let value: Value = all
-                .iter()
-                .map(|v| json!({ "id": v.id, "title": v.title }))
-                .collect();
             let lines = Vec::from_iter(all.iter().map(|v| format!("{:<12}{}\n", v.id, v.title)));
-            Ok(either(arguments.json, &value, lines.concat()))
+            Ok(arguments.show_all(&all, lines.concat()))
         }
     }
 }
 
-fn terms(dry_run: bool, expected_version: Option<u64>) -> Terms {
-    Terms {
+fn terms(dry_run: bool, expected_version: Option<u64>) -> ChangeArgs {
+    ChangeArgs {
         expected_version,
         dry_run,
-        ..Terms::default()
+        ..ChangeArgs::default()
     }
 }
 
@@ -187,7 +178,7 @@ async fn add(
     if key.is_empty() {
         return Err(CtlError::Usage("the file of --secret-file is empty"));
     }
-    let request = |terms: &Terms| AddSiteRequest {
+    let request = |terms: &ChangeArgs| AddSiteRequest {
         name: wanted.name.clone(),
         peer: wanted.peer.clone().unwrap_or_default(),
         remote_networks: networks(&wanted.remote_net),

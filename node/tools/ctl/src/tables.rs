@@ -1,10 +1,9 @@
-//! Output as tables and as JSON. JSON field names are part of the interface: fields are only ever
-//! added.
+//! Output as tables.
 
 use super::{commits, relaying};
 use evergate_proto::admin::{ChildSa, ChildSaState, GetStatusResponse, IkePhase, IkeSa};
 pub(super) use evergate_text::{counted, duration};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
 /// Formats an IKE SPI in the canonical form.
@@ -17,7 +16,7 @@ pub(super) fn spi32(spi: u32) -> String {
     format!("0x{spi:08x}")
 }
 
-/// Returns the output in the requested format.
+/// The output of a command whose result is no single response of the API.
 pub(super) fn either(as_json: bool, value: &Value, text: String) -> String {
     if as_json {
         format!("{value:#}\n")
@@ -27,10 +26,7 @@ pub(super) fn either(as_json: bool, value: &Value, text: String) -> String {
 }
 
 /// Formats the output of `status`.
-pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
-    if as_json {
-        return either(true, &status_json(s), String::new());
-    }
+pub(super) fn status(s: &GetStatusResponse) -> String {
     let plane = s.data_plane.clone().unwrap_or_default();
     let commits = s.commits.clone().unwrap_or_default();
     let gateways: Vec<String> = s
@@ -154,63 +150,8 @@ fn sorted(map: &std::collections::HashMap<String, u64>) -> BTreeMap<&str, u64> {
     map.iter().map(|(k, v)| (k.as_str(), *v)).collect()
 }
 
-fn status_json(s: &GetStatusResponse) -> Value {
-    let plane = s.data_plane.clone().unwrap_or_default();
-    let gateways: Vec<Value> = s
-        .gateways
-        .iter()
-        .map(|g| json!({ "id": g.id, "name": g.name, "epoch": g.epoch, "active": g.active }))
-        .collect();
-    json!({
-        "member": s.member,
-        "version": s.version,
-        "uptime_ms": s.uptime_ms,
-        "leads": s.leads,
-        "leader": s.leader,
-        "generation": s.generation,
-        "without_majority_ms": s.without_majority_ms,
-        "gateways": gateways,
-        "policy_version": s.policy_version,
-        "confirm_by_ms": s.confirm_by_ms,
-        "connections": s.connections,
-        "secrets": s.secrets,
-        "pools": s.pools,
-        "ike_established": s.ike_established,
-        "ike_connecting": s.ike_connecting,
-        "ike_half_open": s.ike_half_open,
-        "ike_closed": s.ike_closed,
-        "children": s.children,
-        "leases": s.leases,
-        "data_plane": {
-            "name": plane.name,
-            "packets_in": plane.packets_in,
-            "bytes_in": plane.bytes_in,
-            "packets_out": plane.packets_out,
-            "bytes_out": plane.bytes_out,
-            "ike_in": plane.ike_in,
-            "ike_out": plane.ike_out,
-            "tcp_connections": plane.tcp_connections,
-            "drops": sorted(&plane.drops),
-        },
-        "ike_drops": sorted(&s.ike_drops),
-        "redirects_sent": sorted(&s.redirects_sent),
-        "redirects_followed": sorted(&s.redirects_followed),
-        "drained_gateways": BTreeMap::from_iter(&s.drained_gateways),
-        "relaying": relaying::json(s),
-        "listing_holds_us": commits::histogram(&s.listing_holds),
-        "commits": commits::json(&s.commits.clone().unwrap_or_default()),
-    })
-}
-
 /// Formats the output of `sas`. `now_ms` is the Unix time from which ages are counted.
-pub(super) fn sas(sas: &[IkeSa], now_ms: u64, as_json: bool) -> String {
-    if as_json {
-        return either(
-            true,
-            &Value::Array(sas.iter().map(ike_json).collect()),
-            String::new(),
-        );
-    }
+pub(super) fn sas(sas: &[IkeSa], now_ms: u64) -> String {
     let mut out = ike_table(sas, now_ms);
     let head = [
         "CHILD SA",
@@ -350,82 +291,6 @@ pub fn table<const N: usize>(head: [&str; N], rows: Vec<[String; N]>) -> String 
     out
 }
 
-fn ike_json(sa: &IkeSa) -> Value {
-    json!({
-        "id": spi64(sa.id),
-        "remote_spi": spi64(sa.remote_spi),
-        "initiator": sa.initiator,
-        "connection": sa.connection,
-        "member": sa.member,
-        "phase": phase(sa),
-        "observed": sa.observed.as_ref().map(super::observed::object),
-        "local": sa.local,
-        "remote": sa.remote,
-        "local_id": sa.local_id,
-        "remote_id": sa.remote_id,
-        "suite": sa.suite,
-        "downgrade_prevention": sa.downgrade_prevention,
-        "crash_detection": sa.crash_detection,
-        "nat_local": sa.nat_local,
-        "nat_remote": sa.nat_remote,
-        "tcp": sa.tcp,
-        "redirectable": sa.redirectable,
-        "created_ms": sa.created_ms,
-        "authenticated_ms": sa.authenticated_ms,
-        "rekey_at_ms": sa.rekey_at_ms,
-        "expires_at_ms": sa.expires_at_ms,
-        "user": sa.user,
-        "groups": sa.groups,
-        "resumed": sa.resumed,
-        "ticket_expires_at_ms": sa.ticket_expires_at_ms,
-        "peer_vips": sa.peer_vips,
-        "our_vips": sa.our_vips,
-        "revision": sa.revision,
-        "inbound_next": sa.inbound_next,
-        "outbound_next": sa.outbound_next,
-        "children": sa.children.iter().map(child_json).collect::<Vec<_>>(),
-    })
-}
-
-fn child_json(c: &ChildSa) -> Value {
-    let stats = c.stats.as_ref().map(|s| {
-        json!({
-            "packets_in": s.packets_in,
-            "bytes_in": s.bytes_in,
-            "packets_out": s.packets_out,
-            "bytes_out": s.bytes_out,
-            "last_inbound_ms": s.last_inbound_ms,
-            "last_outbound_ms": s.last_outbound_ms,
-            "next_sequence": s.next_sequence,
-            "remaining": s.remaining,
-            "replay_edge": s.replay_edge,
-            "relayed_by": s.relayed_by,
-            "drops": sorted(&s.drops),
-        })
-    });
-    json!({
-        "name": c.name,
-        "spi_in": spi32(c.spi_in),
-        "spi_out": spi32(c.spi_out),
-        "state": child_state(c),
-        "wesp": c.wesp,
-        "suite": c.suite,
-        "mode": match (c.transport, c.iptfs) {
-            (true, _) => "transport",
-            (_, true) => "iptfs",
-            _ => "tunnel",
-        },
-        "per_cpu": c.per_cpu,
-        "cpu": c.cpu,
-        "local_ts": c.local_ts,
-        "remote_ts": c.remote_ts,
-        "created_ms": c.created_ms,
-        "rekey_at_ms": c.rekey_at_ms,
-        "expires_at_ms": c.expires_at_ms,
-        "stats": stats,
-    })
-}
-
 fn phase(sa: &IkeSa) -> &'static str {
     match sa.phase() {
         IkePhase::Unspecified => "unknown",
@@ -509,39 +374,15 @@ IKE SA              CONNECTION  PHASE        TRAFFIC  ROLE       MEMBER  LOCAL  
 CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS                IN/OUT BYTES
 0xc0ffee00  net   0x123456789abcdef0  live   0x000000ff  10.1.0.0/16  10.2.0.0/16,10.3.0.0/16  10/20
 ";
-        assert_eq!(sas(&[sample(), half_open], 65_000, false), expected);
+        assert_eq!(sas(&[sample(), half_open], 65_000), expected);
     }
 
     #[test]
     fn what_was_not_counted_is_not_zero() {
         let mut unknown = sample();
         unknown.children[0].stats = None;
-        let text = sas(&[unknown], 0, false);
+        let text = sas(&[unknown], 0);
         assert!(text.ends_with("  -\n"), "{text}");
-    }
-
-    #[test]
-    fn json_has_stable_names_and_spis_that_survive_floating_point() {
-        let value: Value = serde_json::from_str(&sas(&[sample()], 0, true)).unwrap();
-        let sa = &value[0];
-        assert_eq!(sa["id"], "0x123456789abcdef0");
-        assert_eq!(
-            (&sa["phase"], &sa["initiator"], &sa["connection"]),
-            (&json!("established"), &json!(true), &json!("office"))
-        );
-        assert_eq!(sa["member"], "m2");
-        assert_eq!(sa["authenticated_ms"], Value::Null);
-        let child = &sa["children"][0];
-        assert_eq!(
-            (&child["name"], &child["state"]),
-            (&json!("net"), &json!("live"))
-        );
-        assert_eq!(
-            (&child["spi_in"], &child["spi_out"]),
-            (&json!("0xc0ffee00"), &json!("0x000000ff"))
-        );
-        assert_eq!(child["remote_ts"], json!(["10.2.0.0/16", "10.3.0.0/16"]));
-        assert_eq!(child["stats"]["bytes_out"], 20);
     }
 
     #[test]
@@ -564,18 +405,10 @@ CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS 
             }),
             ..GetStatusResponse::default()
         };
-        let text = status(&s, false);
+        let text = status(&s);
         assert!(text.starts_with("member      m1\nversion     0.1.0\nuptime      1h 2m\ncluster     leads, generation 1\ngateways    default epoch 3 active\n"), "{text}");
         assert!(!text.contains("dropped"));
         s.ike_drops.insert("malformed".into(), 4);
-        assert!(status(&s, false).ends_with("dropped     4 IKE messages: malformed\n"));
-        let value: Value = serde_json::from_str(&status(&s, true)).unwrap();
-        assert_eq!(
-            (
-                &value["ike_drops"]["malformed"],
-                &value["gateways"][0]["epoch"]
-            ),
-            (&json!(4), &json!(3))
-        );
+        assert!(status(&s).ends_with("dropped     4 IKE messages: malformed\n"));
     }
 }

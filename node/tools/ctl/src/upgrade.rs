@@ -1,14 +1,9 @@
 //! `evergate ctl upgrade`: the members' releases, and the last step of an upgrade.
 
-use super::{
-    Client, CtlArgs,
-    tables::{either, table},
-    timed,
-};
+use super::{Client, CtlArgs, tables::table, timed};
 use evergate_proto::admin::{
     FinalizeUpgradeRequest, GetUpgradeStatusRequest, MemberRelease, UpgradeStatus,
 };
-use serde_json::{Value, json};
 use tonic::Status;
 
 pub(super) async fn run(
@@ -24,22 +19,7 @@ pub(super) async fn run(
         client.get_upgrade_status(request).await?
     };
     let status = answer.into_inner();
-    Ok(either(arguments.json, &object(&status), text(&status)))
-}
-
-fn object(status: &UpgradeStatus) -> Value {
-    let member = |m: &MemberRelease| {
-        json!({
-            "member": m.member, "release": m.release, "format_version": m.format_version,
-            "behind": m.behind,
-        })
-    };
-    json!({
-        "format_version": status.format_version,
-        "members": status.members.iter().map(member).collect::<Value>(),
-        "can_finalize": status.can_finalize,
-        "next_step": status.next_step,
-    })
+    Ok(arguments.show(&status, text(&status)))
 }
 
 fn text(status: &UpgradeStatus) -> String {

@@ -6,7 +6,6 @@ use super::{
     error_message,
     listed::{collect, listed, moment, parse_moment},
     people::{self, PersonCommand},
-    tables::either,
     timed,
 };
 use crate::password;
@@ -14,7 +13,6 @@ use evergate_proto::admin::{
     AddUserRequest, ListUsersRequest, RemoveUserRequest, Replacement, UpdateUserRequest, User,
 };
 use evergate_text::show::now;
-use serde_json::{Value, json};
 use std::{net::IpAddr, path::PathBuf};
 use tonic::Status;
 
@@ -160,11 +158,7 @@ pub(super) async fn run(
                 let what = if forget { "forgotten" } else { "removed" };
                 let note = if known { "" } else { NO_ENTRY };
                 let line = format!("user {name} is {what}{note}\n");
-                either(
-                    arguments.json,
-                    &json!({ "name": name, "known": known }),
-                    line,
-                )
+                arguments.show(response.get_ref(), line)
             })
         }
         Call::Person(command) => people::run(client, arguments, &command).await,
@@ -278,7 +272,7 @@ fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
         String::new()
     };
     let line = format!("user {name} {what}{note}\n");
-    either(arguments.json, &object(user), line)
+    arguments.show(user, line)
 }
 
 fn state(user: &User) -> &'static str {
@@ -324,14 +318,5 @@ async fn list(
             user.last_login_ms.map_or_else(|| "-".to_owned(), moment),
         ]
     };
-    Ok(listed(arguments, &all, head, row, object))
-}
-
-fn object(user: &User) -> Value {
-    json!({
-        "name": user.name, "groups": user.groups, "addresses": user.addresses,
-        "disabled": user.disabled, "has_password": user.has_password, "configured": user.configured,
-        "removed": user.removed, "suspended": user.suspended,
-        "expires_at_ms": user.expires_at_ms, "last_login_ms": user.last_login_ms,
-    })
+    Ok(listed(arguments, &all, head, row))
 }

@@ -40,15 +40,12 @@ fn interval(text: &str) -> Result<Duration, evergate_config::InvalidDuration> {
 /// Whether a command changes nothing and ends by itself. A new command counts only once it is
 /// listed here.
 fn is_listing(command: &CtlCommand) -> bool {
-    use InventoryCommand::{
-        Alerts, Algorithms, Authorities, Blocked, Certificates, Connections, Leases, Pools,
-    };
+    use InventoryCommand::{Alerts, Algorithms, Blocked, Certificates, Connections, Leases, Pools};
     matches!(
         command,
         CtlCommand::Status
             | CtlCommand::Sas(_)
             | CtlCommand::Members
-            | CtlCommand::Load
             | CtlCommand::Overview(_)
             | CtlCommand::Gateways
             | CtlCommand::Doctor
@@ -62,7 +59,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Access(AccessCommand::Audit { .. })
             | CtlCommand::Access(AccessCommand::Token(TokenCommand::List))
             | CtlCommand::Inventory(Connections(_) | Leases { .. } | Pools | Alerts | Blocked)
-            | CtlCommand::Inventory(Certificates | Authorities | Algorithms)
+            | CtlCommand::Inventory(Certificates | Algorithms)
     )
 }
 

@@ -1,7 +1,7 @@
 //! Messages whose types are known only by their descriptors, in protobuf and in JSON.
 
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tonic::{
     Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
@@ -20,13 +20,9 @@ pub(super) fn from_json(input: MessageDescriptor, text: &[u8]) -> Result<Dynamic
 
 /// Writes a message as one line, with the fields that have their default values.
 pub(super) fn to_json(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
-    let options = SerializeOptions::new().skip_default_fields(false);
-    let mut writer = serde_json::Serializer::new(Vec::new());
-    let written = message.serialize_with_options(&mut writer, &options);
-    written.map_err(|e| Status::internal(format!("cannot write the response as JSON: {e}")))?;
-    let mut line = writer.into_inner();
-    line.push(b'\n');
-    Ok(line)
+    let value = evergate_json::of_dynamic(message)
+        .map_err(|e| Status::internal(format!("cannot write the response as JSON: {e}")))?;
+    Ok(format!("{value}\n").into_bytes())
 }
 
 /// Encodes any request, and decodes responses of this type.

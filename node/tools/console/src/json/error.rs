@@ -49,7 +49,7 @@ fn describe(status: &Status, id: &str) -> (StatusCode, Value) {
     let message = status.message();
     (
         http,
-        json!({ "code": code, "message": message, "fields": fields, "requestId": id }),
+        json!({ "code": code, "message": message, "fields": fields, "request_id": id }),
     )
 }
 

@@ -25,7 +25,7 @@ use codec::DynamicCodec;
 use evergate_proto::admin::{GetCallerRequest, Role};
 use evergate_tasks::Task;
 use futures::{StreamExt, future::ready, stream};
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
+use prost_reflect::{DynamicMessage, MethodDescriptor};
 use std::{convert::Infallible, sync::Arc};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Status, Streaming, client::Grpc};
@@ -93,8 +93,7 @@ pub(crate) fn refuse(headers: &HeaderMap, status: &Status) -> Response {
 
 /// The calls that are offered.
 fn methods() -> Vec<MethodDescriptor> {
-    let pool = DescriptorPool::decode(evergate_proto::DESCRIPTORS).ok();
-    let service = pool.and_then(|pool| pool.get_service_by_name("evergate.admin.v1.Admin"));
+    let service = evergate_json::DESCRIPTORS.get_service_by_name("evergate.admin.v1.Admin");
     let service = service.expect("the built-in descriptors describe the API");
     let is_offered = |m: &MethodDescriptor| !HIDDEN.contains(&m.name()) && !m.is_client_streaming();
     service.methods().filter(is_offered).collect()

@@ -37,12 +37,12 @@ fn error_schema() -> Value {
     let field = json!({ "type": "object", "properties": { "field": text, "description": text } });
     json!({
         "type": "object",
-        "required": ["code", "message", "fields", "requestId"],
+        "required": ["code", "message", "fields", "request_id"],
         "properties": {
             "code": { "type": "string", "description": "A gRPC status code, such as NOT_FOUND." },
             "message": text,
             "fields": { "type": "array", "items": field },
-            "requestId": text,
+            "request_id": text,
         },
     })
 }
@@ -107,15 +107,23 @@ impl Schemas {
                 let values = self.kind(entry.map_entry_value_field().kind());
                 json!({ "type": "object", "additionalProperties": values })
             }
-            kind if field.is_list() => json!({ "type": "array", "items": self.kind(kind) }),
-            kind => self.kind(kind),
+            _ if field.is_list() => json!({ "type": "array", "items": self.item(field) }),
+            _ => self.item(field),
         };
         let mut description = comment(&field.parent_file(), field.path());
         if let Some(oneof) = field.containing_oneof().filter(|o| o.fields().len() > 1) {
-            let names = Vec::from_iter(oneof.fields().map(|f| f.json_name().to_owned())).join(", ");
+            let names = Vec::from_iter(oneof.fields().map(|f| f.name().to_owned())).join(", ");
             description = format!("{description}\n\nAt most one of these is set: {names}.");
         }
         schema["description"] = description.trim().into();
+        schema
+    }
+
+    fn item(&mut self, field: &FieldDescriptor) -> Value {
+        let mut schema = self.kind(field.kind());
+        if evergate_json::is_string(field) {
+            schema["type"] = "string".into();
+        }
         schema
     }
 
@@ -143,8 +151,8 @@ impl Schemas {
             Kind::Float => ("number", "float"),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => ("integer", "int32"),
             Kind::Uint32 | Kind::Fixed32 => ("integer", "uint32"),
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => ("string", "int64"),
-            Kind::Uint64 | Kind::Fixed64 => ("string", "uint64"),
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => ("integer", "int64"),
+            Kind::Uint64 | Kind::Fixed64 => ("integer", "uint64"),
         };
         json!({ "type": name, "format": format })
     }
@@ -159,7 +167,7 @@ impl Schemas {
             self.0.insert(name.to_owned(), Value::Null);
             let properties: Map<_, _> = message
                 .fields()
-                .map(|field| (field.json_name().to_owned(), self.field(&field)))
+                .map(|field| (field.name().to_owned(), self.field(&field)))
                 .collect();
             let text = comment(&message.parent_file(), message.path());
             self.0[name] =

@@ -25,13 +25,9 @@ fn object(field: &FieldDescriptor) -> Option<MessageDescriptor> {
 pub(super) fn parameters(input: &MessageDescriptor) -> Vec<(String, FieldDescriptor)> {
     let mut all = Vec::new();
     for field in input.fields() {
-        let name = field.json_name().to_owned();
+        let name = field.name().to_owned();
         if let Some(inner) = object(&field) {
-            all.extend(
-                inner
-                    .fields()
-                    .map(|f| (format!("{name}.{}", f.json_name()), f)),
-            );
+            all.extend(inner.fields().map(|f| (format!("{name}.{}", f.name()), f)));
         }
         all.push((name, field));
     }
@@ -62,7 +58,7 @@ fn add(all: &mut Value, input: &MessageDescriptor, name: &str, text: &str) -> Re
     match (object(&field), rest) {
         (None, "") if is_text(&field) => {}
         (None, _) => return Err("not a field that a query can set".into()),
-        (Some(inner), _) => return add(&mut all[field.json_name()], &inner, rest, text),
+        (Some(inner), _) => return add(&mut all[field.name()], &inner, rest, text),
     }
     let value = match (field.kind(), text) {
         (Kind::Bool, "true") => Value::Bool(true),
@@ -75,7 +71,7 @@ fn add(all: &mut Value, input: &MessageDescriptor, name: &str, text: &str) -> Re
         value
     };
     // An error in a message with only this field is about this field.
-    let name = field.json_name();
+    let name = field.name();
     DynamicMessage::deserialize(input.clone(), json!({ name: value }))
         .map_err(|e| e.to_string())?;
     match (&mut all[name], value) {
@@ -113,9 +109,9 @@ mod tests {
         let input = method.unwrap().input();
         let message = parse(&input, "pageSize=5&newest_first=true").unwrap();
         let written: Value = serde_json::from_slice(&codec::to_json(&message).unwrap()).unwrap();
-        assert_eq!(written["pageSize"], 5);
-        assert_eq!(written["newestFirst"], true);
-        assert_eq!(written["after"], "0");
+        assert_eq!(written["page_size"], 5);
+        assert_eq!(written["newest_first"], true);
+        assert_eq!(written["after"], 0);
         for wrong in ["pageSize=x", "pageSize=-1", "pageSize=1&pageSize=2"] {
             let bad = parse(&input, wrong).unwrap_err().get_details_bad_request();
             assert_eq!(bad.unwrap().field_violations[0].field, "pageSize");

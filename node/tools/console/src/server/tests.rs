@@ -56,7 +56,7 @@ async fn bad_calls_are_refused_without_the_member() {
         (
             ["GET /api/v1/GetStatus", cookie, ""],
             401,
-            r#""requestId":"mine""#,
+            r#""request_id":"mine""#,
         ),
         (["POST /api/v1/SignIn", TOKEN, ""], 404, "NOT_FOUND"),
         (
