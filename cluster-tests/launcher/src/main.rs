@@ -11,13 +11,13 @@ fn main() -> io::Result<ExitCode> {
     build.args([
         "build",
         "--profile=demo",
-        "--package=evergate",
+        "--package=evergate-demo-only",
         "--package=evergated",
     ]);
     if !build.status()?.success() {
         return Ok(ExitCode::FAILURE);
     }
     // This program has the same profile, and so the same directory.
-    let mut demo = Command::new(env::current_exe()?.with_file_name("evergate"));
+    let mut demo = Command::new(env::current_exe()?.with_file_name("evergate-demo-only"));
     Err(demo.arg("demo").args(env::args_os().skip(1)).exec())
 }

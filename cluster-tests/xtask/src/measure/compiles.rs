@@ -11,6 +11,7 @@ use std::{
     fs::{self, OpenOptions},
     io::Write,
     path::Path,
+    process::Stdio,
     time::Instant,
 };
 
@@ -43,7 +44,11 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     for profile in &args.profiles {
         results.rounds(args.rounds, &cases, |turn| {
             let tree = &trees[turn.case];
-            let build = ["build", "--profile", profile, "--bins"];
+            let build = match profile.as_str() {
+                // The alias knows what the demo of each commit needs.
+                "demo" => vec!["demo", "--help"],
+                _ => vec!["build", "--profile", profile, "--bins"],
+            };
             timed(&format!("{profile} build"), tree, &build, turn)?;
             Ok(fs::remove_dir_all(tree.join("target"))?)
         });
@@ -71,7 +76,8 @@ fn timed(what: &str, tree: &Path, arguments: &[&str], turn: &mut Turn<'_>) -> Re
     let began = Instant::now();
     project::run(
         cargo(arguments)
-            .arg("--quiet")
+            .env("CARGO_TERM_QUIET", "true")
+            .stdout(Stdio::null())
             .current_dir(tree)
             .env_remove("CARGO_TARGET_DIR"),
     )?;

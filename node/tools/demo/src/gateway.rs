@@ -1,19 +1,20 @@
 //! A gateway process that can be started, killed, and queried over its administration API.
 
 use crate::{network::NetNs, process::Process, topology::KEY_FILE};
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Error, Result};
 use evergate_proto::admin::{
     ChildSa, ChildSaState, CreateSignInCodeRequest, GetStatusRequest, GetStatusResponse, IkeSa,
     ListMembersRequest, ListSasRequest, Member, RekeyRequest, Role, admin_client::AdminClient,
     rekey_request,
 };
+use evergate_store::ClusterKey;
 use futures::TryStreamExt;
 use std::{
     ffi::OsStr,
     fs,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     time::Duration,
 };
 use tokio::time::timeout;
@@ -250,11 +251,7 @@ impl Sa {
 /// Creates a cluster key in a directory.
 pub(crate) fn make_key(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let key = dir.join(KEY_FILE);
-    let made = evergate(["keygen".as_ref(), "--out".as_ref(), key.as_os_str()])
-        .stdout(Stdio::null())
-        .status();
-    ensure!(made?.success(), "evergate keygen failed");
+    ClusterKey::create_file(&dir.join(KEY_FILE))?;
     Ok(())
 }
 
