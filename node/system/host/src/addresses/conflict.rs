@@ -101,8 +101,8 @@ impl ConflictSocket {
 /// Packets that are read after one probe, which is more than the socket's buffer holds.
 const MAX_ANSWERS: usize = 4096;
 
-/// Whether another host on the link has an address; `None` if this host is not on that link. Blocks
-/// for up to half a second.
+/// Whether another host on the link has an address. `None` if no probe can tell: this host is not
+/// on that link, or the address is reached by a route. Blocks for up to half a second.
 ///
 /// # Errors
 /// If probes cannot be sent or received.
@@ -114,13 +114,12 @@ pub fn probe_address(address: IpNet) -> io::Result<Option<bool>> {
     };
     let device = nix::net::if_::if_nametoindex(interface.as_str())?;
     let socket = ConflictSocket::open(&AssignedAddress { address, device }, AddressUse::Claim);
-    match socket.and_then(|socket| socket.map_or(Ok(false), |socket| socket.is_answered())) {
-        Ok(is_in_use) => Ok(Some(is_in_use)),
-        Err(error) => {
+    socket
+        .and_then(|socket| socket.map(|socket| socket.is_answered()).transpose())
+        .map_err(|error| {
             let text = format!("cannot probe for {address} on {interface}: {error}");
-            Err(io::Error::new(error.kind(), text))
-        }
-    }
+            io::Error::new(error.kind(), text)
+        })
 }
 
 impl AsFd for ConflictSocket {

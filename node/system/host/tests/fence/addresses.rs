@@ -1,5 +1,7 @@
 use crate::{Link, ip, mac};
-use evergate_host::{AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer};
+use evergate_host::{
+    AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer, probe_address,
+};
 use evergate_netns::{Host, PATIENCE, privileged};
 use std::{
     net::UdpSocket,
@@ -177,5 +179,22 @@ fn without_an_interface_there_is_an_error_and_no_address() {
         assert_eq!(changed.errors.len(), 1);
         assert_eq!(changed.added.len(), 1);
         assert_eq!(changed.added[0].address.addr(), ip("192.0.2.100"));
+    });
+}
+
+#[test]
+fn only_an_address_that_was_probed_counts_as_free() {
+    privileged(|| {
+        let link = Link::new();
+        for (address, expected) in [
+            ("192.0.2.2/24", Some(true)),
+            (V4, Some(false)),
+            ("192.0.2.2/32", None),
+            ("2001:db8::2/128", None),
+            ("198.51.100.1/24", None),
+        ] {
+            let probe = move || probe_address(address.parse().unwrap()).unwrap();
+            assert_eq!(link.members[0].run(probe), expected, "{address}");
+        }
     });
 }
