@@ -86,6 +86,18 @@ fn one_member_grows_to_three_and_the_first_dies() -> Result<()> {
 }
 
 #[test]
+fn the_removal_of_the_leader_counts_the_gateway_that_it_had() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let tunnel = cluster.start()?;
+        let leader = cluster.leader()?;
+        cluster.move_to(G, leader)?;
+        let [asked, _] = cluster.others(leader);
+        ensure!(remove(asked, leader)?.moved == 1);
+        cluster.keeps(&tunnel)
+    })
+}
+
+#[test]
 fn a_token_that_is_no_good_lets_nobody_in() -> Result<()> {
     scenario(one_and(2), |cluster| {
         cluster.start_founders()?;

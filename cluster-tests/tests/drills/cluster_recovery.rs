@@ -7,7 +7,9 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant::{self, Invariant};
 use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::outage;
+use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::sa::Spis;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -145,6 +147,25 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
     trio.finish().map(drop)
 }
 
+/// Backups of another cluster and of a later release are refused, and leave no state behind.
+fn foreign_backups_are_refused(trio: &Trio, n: usize, backup: &str) -> Result<()> {
+    const VERSION_OFFSET: usize = 7;
+    let mut bytes = fs::read(backup)?;
+    bytes[VERSION_OFFSET] += 1;
+    let later = format!("{backup}.later");
+    fs::write(&later, bytes)?;
+    refused(trio, n, &["restore", DO_IT, &later], "does not know")?;
+
+    let key = trio.members[n].dir().join("cluster.key");
+    let own = key.with_extension("own");
+    fs::rename(&key, &own)?;
+    run(&[&binary()?, "keygen", "--out", &key.display().to_string()])?;
+    refused(trio, n, &["restore", DO_IT, backup], "of another cluster")?;
+    fs::rename(own, key)?;
+    ensure!(!trio.members[n].dir().join("state").exists());
+    Ok(())
+}
+
 #[drill]
 fn a_cluster_is_restored_from_a_backup() -> Result<()> {
     let mut trio = start()?;
@@ -169,6 +190,7 @@ fn a_cluster_is_restored_from_a_backup() -> Result<()> {
     for member in &trio.members {
         fs::remove_dir_all(member.dir().join("state"))?;
     }
+    foreign_backups_are_refused(&trio, 1, &file)?;
     let said = trio.members[1].offline(&["restore", &file])?;
     ensure!(
         said.contains("Nothing was changed") && said.contains("its members were m1, m2, m3"),

@@ -34,15 +34,7 @@ impl World {
                 self.goes_on_without(owner, other)?;
                 self.trio.cut(owner, false)?;
             }
-            Replace => {
-                self.destroy(owner)?;
-                self.goes_on_without(owner, other)?;
-                self.ctl(other, &format!("member remove {}", name(owner)))?;
-                for verb in ["revoke", "issue"] {
-                    self.trio.pki(&[verb, "--name", &name(owner)])?;
-                }
-                self.join(owner, other)?;
-            }
+            Replace => self.replace(owner, other)?,
             // The steps of an upgrade, to the same release.
             Upgrade => {
                 for n in self.script.voters() {
@@ -59,14 +51,7 @@ impl World {
             }
             RotateKeys => self.rotate_keys()?,
             Restore => self.restore()?,
-            Age => {
-                let before = self.ctl(0, "certificates --json")?;
-                self.calendar.set(830)?;
-                until(secs(30), "the certificate is renewed", || {
-                    Ok(self.ctl(0, "certificates --json")? != before)
-                })?;
-                self.connect_laptop()?;
-            }
+            Age => self.age(|_| Ok(()))?,
             // All that the site sends is lost. The loss of ESP alone shows only with some tunnels.
             Outage => {
                 let rules =
@@ -82,6 +67,29 @@ impl World {
         }
         self.wait_for_all()?;
         self.carries_traffic().context("after the return")
+    }
+
+    /// Moves the calendar past the end of the gateway's certificate, and waits for the next one.
+    /// `disturb` runs as soon as the renewal is due.
+    pub(super) fn age(&mut self, disturb: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        let before = self.ctl(0, "certificates --json")?;
+        self.calendar.set(830)?;
+        disturb(self)?;
+        until(secs(30), "the certificate is renewed", || {
+            Ok(self.ctl(0, "certificates --json")? != before)
+        })?;
+        self.connect_laptop()
+    }
+
+    /// Destroys a member, and has a new host join under its name.
+    pub(super) fn replace(&mut self, lost: usize, other: usize) -> Result<()> {
+        self.destroy(lost)?;
+        self.goes_on_without(lost, other)?;
+        self.ctl(other, &format!("member remove {}", name(lost)))?;
+        for verb in ["revoke", "issue"] {
+            self.trio.pki(&[verb, "--name", &name(lost)])?;
+        }
+        self.join(lost, other)
     }
 
     fn goes_on_without(&mut self, gone: usize, other: usize) -> Result<()> {

@@ -110,6 +110,16 @@ fn shrink(script: &Script) -> Result<()> {
     Ok(())
 }
 
+#[drill(long)]
+fn the_leader_is_replaced_while_a_renewal_is_due() -> Result<()> {
+    let mut world = World::start(&Script(vec![Word::Three]))?;
+    let leader = world.trio.leader()?;
+    world.age(|world| world.replace(leader, (leader + 1) % 3))?;
+    world.wait_for_all()?;
+    world.carries_traffic()?;
+    world.finish()
+}
+
 #[drill]
 fn the_seeds_cover_every_pair() -> Result<()> {
     let mut open = pairs();
