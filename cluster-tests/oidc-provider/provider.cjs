@@ -17,6 +17,7 @@ const accounts = new Map();
 const sessions = new Map();
 const counts = { refreshed: 0, dropped: 0 };
 let isDown = false;
+let isUserinfoRefused = false;
 
 const provider = new Provider(settings.issuer, {
   clients: [{
@@ -88,6 +89,7 @@ function logoutToken(sub, { signer = key, alg = 'RS256', ...changes }) {
 const commands = {
   account: ({ sub, ...changes }) => { accounts.set(sub, { ...accounts.get(sub), ...changes }); },
   down: (wanted) => { isDown = wanted; },
+  refuseUserinfo: (wanted) => { isUserinfoRefused = wanted; },
   counts: () => counts,
   // The refresh token stays valid, so that only the logout token can end the sign-in.
   async logout(sub) {
@@ -114,6 +116,8 @@ async function serve(request, response) {
   } else if (isDown) {
     counts.dropped += 1;
     request.socket.destroy();
+  } else if (isUserinfoRefused && first === 'me') {
+    response.writeHead(401).end();
   } else {
     await (first === 'interaction' ? login : library)(request, response);
   }

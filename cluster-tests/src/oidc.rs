@@ -94,6 +94,11 @@ impl Provider {
         self.command("down", &json!(is_down)).map(drop)
     }
 
+    /// Has the provider answer each call of UserInfo with status 401, or serve it again.
+    pub fn set_userinfo_refused(&self, is_refused: bool) -> Result<()> {
+        self.command("refuseUserinfo", &json!(is_refused)).map(drop)
+    }
+
     fn count(&self, what: &str) -> Result<u64> {
         let counts = self.command("counts", &Value::Null)?;
         counts[what].as_u64().with_context(|| counts.to_string())

@@ -419,7 +419,31 @@ fn the_operator_tests_the_provider(company: &Company) -> Result<()> {
         "{said}"
     );
     ensure!(!ctl(company.member(), "user list")?.contains(ALICE));
-    Ok(())
+
+    let misspelt = "issuer=https://10.10.2.53:444 client_id=x console_readers=staff";
+    let done = ctl_json(
+        company.member(),
+        &format!("set oidc typo --create {misspelt}"),
+    )?;
+    ensure!(done["warnings"].to_string().contains("typo"), "{done}");
+    ctl(company.member(), "delete oidc typo").map(drop)
+}
+
+/// As AD FS does, the provider puts the claims that decide into the ID token, and refuses UserInfo.
+fn a_refusal_of_userinfo_keeps_nobody_out(company: &Company) -> Result<()> {
+    company.provider.set_userinfo_refused(true)?;
+    let (passes, said) = test_provider(company)?;
+    ensure!(!passes && said.contains("lacks a claim"), "{said}");
+    // The subject is all that this provider's ID tokens say of a person.
+    ctl(
+        company.member(),
+        "set oidc company name_claim=sub allow_everybody=true",
+    )?;
+    let bob = json!({ "email": "bob@example.org" });
+    company.provider.set_account("bob", bob)?;
+    let (bob, callback) = company.begin_sign_in(&company.anybody, "bob")?;
+    bob.get(&callback)?.has_status(303)?;
+    ctl(company.member(), "user show bob").map(drop)
 }
 
 #[drill(timed, long)]
@@ -443,6 +467,7 @@ fn a_person_signs_in_with_a_company_account_and_reaches_what_the_rules_allow() -
     a_removed_device_is_out(&company, &laptop, &login).context("removal")?;
     groups_give_roles_at_the_console(&company).context("the console")?;
     the_test_fails_for_a_disabled_user(&company).context("a disabled user")?;
+    a_refusal_of_userinfo_keeps_nobody_out(&company).context("UserInfo")?;
     company.trio.lab.passed();
     Ok(())
 }

@@ -23,6 +23,7 @@ use crate::{
     upgrade::{self, Upgrade},
 };
 use evergate_api::{AdminError, blocking, web_certificate};
+use evergate_config::PolicyTable;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::CONSOLE_CERTIFICATE;
 use evergate_member::{cluster::MemberContext, running::RunningMember};
@@ -130,6 +131,17 @@ impl AdminService {
                 Err(unconfirmed) if done.loss_count > 0 => return Err(unconfirmed.into()),
                 Err(unconfirmed) => done.warnings.push(format!("warning: {unconfirmed}")),
                 Ok(()) => {}
+            }
+            let of_providers = PolicyTable::Oidc.noun();
+            if done
+                .changes
+                .iter()
+                .any(|change| change.table == of_providers)
+            {
+                let policy = self.node.policy();
+                let unusable = self.access.providers.unusable(&policy.access).await;
+                done.warnings
+                    .extend(unusable.iter().map(|text| format!("warning: {text}")));
             }
         }
         Ok(Response::new(done))
