@@ -161,6 +161,23 @@ fn one_login_lasts_a_day_of_each_devices_timers() -> Result<()> {
 }
 
 #[drill]
+fn apple_and_windows_return_to_their_addresses() -> Result<()> {
+    let office = LeaderView::start()?;
+    // Apple is first, because its INITIAL_CONTACT would displace another device of the user.
+    let mut devices = Vec::new();
+    for kind in ["apple", "windows"] {
+        let mut device = office.phone("peer3", kind, kind)?;
+        let address = device.ask(CONNECT)?;
+        assert_eq!(device.ask(CONNECT)?, address, "{kind}");
+        device.ask(PING).context(kind)?;
+        devices.push(device);
+        office.has_tunnels(devices.len())?;
+    }
+    office.finish();
+    Ok(())
+}
+
+#[drill]
 fn a_phone_that_returns_has_its_address_and_evicts_no_living_device() -> Result<()> {
     let office = LeaderView::start()?;
     office.run("evergate ctl set connection people max_devices=3")?;
@@ -204,6 +221,12 @@ fn a_phone_that_returns_has_its_address_and_evicts_no_living_device() -> Result<
         let said = office.run(&format!("evergate ctl set {change} --dry-run"))?;
         ensure!(said.contains(warning), "{change}: {said}");
     }
+
+    office.run(
+        "evergate ctl set connection people children.office.local_ts=10.10.2.0/24[icmp] --force",
+    )?;
+    ensure!(connected("fifth").is_err());
+    office.has_logged(&["has left at once", "Android needs a local_ts"])?;
     office.finish();
     Ok(())
 }

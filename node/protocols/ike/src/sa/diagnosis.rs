@@ -249,6 +249,7 @@ impl Failure {
             | Self::Narrowed
             | Self::Uncovered(_)
             | Self::SingleChildSa(_)
+            | Self::LeftOverProtocol
             | Self::SecurityLabel(_)
             | Self::NotItsOwn(_) => FailureReason::Selectors,
             Self::UnknownIdentity { .. } => FailureReason::UnknownIdentity,
@@ -300,7 +301,8 @@ impl Failure {
             | Self::Windows(_)
             | Self::Narrowed
             | Self::Uncovered(_)
-            | Self::SingleChildSa(_) => Some("peer"),
+            | Self::SingleChildSa(_)
+            | Self::LeftOverProtocol => Some("peer"),
             _ => Some("us"),
         }
     }
@@ -359,6 +361,9 @@ impl Failure {
             | Self::Uncovered(_)
             | Self::PeerRefused(NotifyType::TS_UNACCEPTABLE) => {
                 "make local_ts of each end the remote_ts of the other"
+            }
+            Self::LeftOverProtocol => {
+                "Android needs a local_ts without protocols; access rules can limit ports instead"
             }
             Self::SingleChildSa(_) => {
                 "give each side one network that contains the others, or use a route-based tunnel"

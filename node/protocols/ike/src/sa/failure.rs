@@ -131,6 +131,10 @@ pub enum Failure {
     /// The peer deletes the Child SA of one pair of networks whenever it grants another pair.
     #[error("the peer keeps only one Child SA at a time: {0}")]
     SingleChildSa(Box<MissingPairs>),
+    /// A client has deleted its IKE SA right after IKE_AUTH, and a granted selector has a protocol.
+    /// Android refuses such a selector in that way.
+    #[error("the client has left at once, after it got a traffic selector with a protocol")]
+    LeftOverProtocol,
     /// The peer's selectors have a security label (RFC 9478), of which this is the beginning.
     #[error(
         "the peer's traffic selectors have the security label \"{0}\", and labels are not supported"

@@ -6,6 +6,10 @@ use crate::{
     record::{CloseReason, RequestKind},
     wire::{Delete, ExchangeType, NotifyType, Payload, Protocol},
 };
+use std::time::Duration;
+
+/// Time after the authentication in which a client's Delete may be its refusal of our response.
+const REFUSAL_WINDOW: Duration = Duration::from_secs(3);
 
 evergate_catalog::limits! {
     /// Child SA deletions by the peer remembered while our request for one is in flight. A request
@@ -77,6 +81,9 @@ impl EstablishedContext<'_, '_> {
 
     /// Handles the peer's deletion of this IKE SA.
     fn delete_request(&mut self, id: u32) {
+        if self.leaves_over_protocol() {
+            self.fail(Failure::LeftOverProtocol);
+        }
         let before = self.effects.len();
         self.respond(ExchangeType::INFORMATIONAL, id, &[]);
         // Remove the Child SAs before responding: the peer stops receiving once it has the
@@ -92,6 +99,15 @@ impl EstablishedContext<'_, '_> {
             CloseReason::DeletedByPeer
         });
         self.effects.extend(response);
+    }
+
+    /// Whether a Delete of the IKE SA at this moment looks like Android's refusal of a selector.
+    fn leaves_over_protocol(&self) -> bool {
+        let established = &self.record.phase;
+        let mut selectors = established.children.iter().flat_map(|c| c.local_ts.iter());
+        !established.peer_vips.is_empty()
+            && self.env.now < established.authenticated + REFUSAL_WINDOW
+            && selectors.any(|selector| selector.protocol != 0)
     }
 
     /// Deletes the Child SAs listed by the peer. The response lists our SPIs, except those already
