@@ -656,3 +656,23 @@ fn without_mobike_a_request_moves_the_sa_only_to_where_the_peer_answers() {
         sends_to(&pair.b, real);
     }
 }
+
+#[test]
+fn only_the_address_of_the_last_update_may_change_to_port_4500() {
+    const SAME_ADDRESS: &str = "198.51.100.1:8888";
+    for (source, port, expected) in [(SAME_ADDRESS, 4500, SAME_ADDRESS), (REBOUND, 500, MAPPING)] {
+        let mut pair = behind_a_nat(true);
+        // The path after an update that has come to port 500.
+        let mut record = pair.b.established().clone();
+        record.path.local.set_port(500);
+        record.revision += 1;
+        pair.b.sas.get_mut(&record.id).unwrap().adopt(record);
+        pair.a.nat = source.parse().ok();
+        pair.command(false, SaCommand::CreateChild("net".into()));
+        let request = pair.wire.pop_front().unwrap();
+        pair.deliver(&request);
+        let path = pair.b.established().path;
+        assert_eq!(path.local.port(), port);
+        assert_eq!(path.remote.to_string(), expected);
+    }
+}
