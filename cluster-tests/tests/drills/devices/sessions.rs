@@ -215,6 +215,8 @@ fn a_phone_that_returns_has_its_address_and_evicts_no_living_device() -> Result<
         ),
         ("connection people reauth_time=8h", "ignores reauth_time"),
         ("connection people send_cert=ifasked", "needs send_cert"),
+        ("connection machines reauth_time=8h", "ignores reauth_time"),
+        ("connection keys reauth_time=8h", "ignores reauth_time"),
         ("pool people dns=10.20.0.53", "outside local_ts"),
         ("pool people domains=[]", "Apple's devices"),
     ] {

@@ -3,43 +3,61 @@
 use super::Concern;
 use crate::Severity;
 use evergate_ike::{
-    policy::{Connection, Policy, SendCert},
+    identity::IdPattern,
+    policy::{Connection, EapMethod, EapServer, Policy, SendCert},
     signature::KeyKind,
 };
 use evergate_model::selector::SelectorTemplate;
 use std::collections::BTreeSet;
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
-    let is_for_people = |c: &&Connection| !c.pools.is_empty() && c.remote_eap().is_some();
-    let all = policy
-        .connections
-        .iter()
-        .filter(is_for_people)
-        .flat_map(|c| {
-            let found = android(policy, c).chain(dns(policy, c));
-            found.map(|text| {
-                let text = format!("connection {:?}: {text}", c.name);
-                Concern::new(Severity::Warning, "connection", &c.name, text)
-            })
-        });
+    let connections = Vec::from_iter(policy.connections.iter().filter(|c| is_for_devices(c)));
+    let has_only_eap_tls = connections.iter().all(|c| needs_eap_tls(c));
+    let all = connections.iter().flat_map(|c| {
+        let found = android(policy, c, has_only_eap_tls).chain(dns(policy, c));
+        found.map(|text| {
+            let text = format!("connection {:?}: {text}", c.name);
+            Concern::new(Severity::Warning, "connection", &c.name, text)
+        })
+    });
     all.collect()
+}
+
+/// Whether a connection gives addresses to more than one peer.
+fn is_for_devices(connection: &Connection) -> bool {
+    let is_for_one = matches!(connection.remote_id, IdPattern::Exact(_));
+    !connection.pools.is_empty() && (connection.remote_eap().is_some() || !is_for_one)
+}
+
+fn needs_eap_tls(connection: &Connection) -> bool {
+    let server = connection.remote_eap().map(|eap| &eap.server);
+    matches!(server, Some(EapServer::Local { methods, .. }) if methods[..] == [EapMethod::Tls])
 }
 
 fn selectors(connection: &Connection) -> impl Iterator<Item = &SelectorTemplate> {
     connection.children.iter().flat_map(|child| &child.local_ts)
 }
 
-fn android(policy: &Policy, connection: &Connection) -> impl Iterator<Item = String> {
+fn android(
+    policy: &Policy,
+    connection: &Connection,
+    has_only_eap_tls: bool,
+) -> impl Iterator<Item = String> {
     let credentials = connection.auth.local.credentials().iter();
     let keys = Vec::from_iter(credentials.filter_map(|own| policy.private_key(&own.private_key)));
     let has_protocol =
         |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(s) if s.protocol != 0);
     let all = [
         (
-            matches!(
-                connection.auth.send_cert,
-                SendCert::IfAsked | SendCert::Never
-            ),
+            has_only_eap_tls,
+            "has no EAP-TLS, and needs a connection with passwords or remote.auth = \"pubkey\"",
+        ),
+        (
+            !keys.is_empty()
+                && matches!(
+                    connection.auth.send_cert,
+                    SendCert::IfAsked | SendCert::Never
+                ),
             "does not ask for our certificate, and needs send_cert = \"auto\"",
         ),
         (
