@@ -1,7 +1,7 @@
 //! The virtual gateways that this process serves.
 
 use crate::{
-    balance::moves::Moves,
+    balance::departure::Moves,
     capabilities,
     relay::{RelayCounts, Relays, Stage},
 };

@@ -200,7 +200,7 @@ pub async fn start_on(
     if settings.is_some() {
         uplinks::watch(&context, &streams, machine.link_sensor(), stop.clone());
     }
-    let over = cluster::serve(
+    let over = cluster::tasks::serve(
         &context, settings, &streams, machine, decorator, &stop, &tasks,
     )?;
     // Gateways may have to be handed over after `stop`.

@@ -7,6 +7,7 @@
 
 mod checker;
 mod inquiry;
+mod rounds;
 mod sensor;
 mod status;
 mod surveys;
@@ -16,7 +17,7 @@ pub use sensor::{LinkReport, LinkSensor, Surveyor};
 pub use status::{UplinkFault, Uplinks};
 pub use surveys::Surveys;
 
-use self::{status::Checked, surveys::Rounds};
+use self::{rounds::Rounds, status::Checked};
 use crate::{
     cluster::MemberContext,
     progress::{Progress, ProgressWatch},

@@ -1,5 +1,6 @@
 //! Spreads peers over the members: connects the [`Balancer`] to the replicated state.
 
+pub(crate) mod departure;
 pub(crate) mod moves;
 pub(crate) mod report;
 pub(crate) mod shed;

@@ -6,22 +6,19 @@
 mod decision;
 mod placement;
 
+use super::departure::Departure;
 use crate::gateways::Gateways;
 use decision::{ChildArrival, Decision};
 use evergate_catalog::log;
-use evergate_dataplane::{Directory, Hold, HoldScope, LastPackets};
-use evergate_gateway::moves::{self, ReleasedSas};
+use evergate_dataplane::{Directory, HoldScope, LastPackets};
+use evergate_gateway::moves;
 use evergate_ike::record::{AnyPhase, Record};
 use evergate_model::{GatewayId, SaId};
-use evergate_sync::Mutex;
 use evergate_tasks::Task;
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant, SystemTime},
 };
 use tokio::{
@@ -57,24 +54,6 @@ const LINGER: Duration = Duration::from_secs(1);
 /// No SA leaves a gateway this soon after the gateway came here. Its former owner, which may have
 /// the sibling, first removes the Child SAs from its data plane.
 const SETTLE: Duration = Duration::from_secs(2);
-
-/// The moves that this process makes.
-#[derive(Default)]
-pub(crate) struct Moves {
-    /// The move that is proposed.
-    departure: Mutex<Option<Departure>>,
-    moved: AtomicU64,
-}
-
-/// SAs whose move is proposed.
-struct Departure {
-    sas: ReleasedSas,
-    from: GatewayId,
-    to: GatewayId,
-    scope: HoldScope,
-    /// The queue of their packets, until they have waited too long.
-    hold: Option<Arc<Hold>>,
-}
 
 /// A gateway of this process, and the sibling that gets its SAs, each with its epoch.
 type Route = ((GatewayId, u32), (GatewayId, u32));

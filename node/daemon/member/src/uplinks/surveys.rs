@@ -1,8 +1,5 @@
-//! Carries out the [surveys](evergate_ownership::survey) that the lease keeper asks for.
+//! The [surveys](evergate_ownership::survey) that the lease keeper asks for, and their verdicts.
 
-use super::{LinkSensor, Surveyor};
-use crate::{cluster::MemberContext, reach::known_members};
-use evergate_catalog::log;
 use evergate_host::boot_time;
 use evergate_model::GatewayId;
 use evergate_ownership::{
@@ -10,15 +7,12 @@ use evergate_ownership::{
     survey::{LinkView, Neighbours, Role, Survey, Verdict, Verdicts},
 };
 use evergate_sync::Mutex;
-use std::{collections::BTreeMap, sync::OnceLock, thread::Thread, time::Instant};
-
-/// The number of IKE SAs among which a round looks for peers on the link.
-const SAMPLED_SAS: usize = 32;
+use std::{collections::BTreeMap, sync::OnceLock, thread::Thread};
 
 /// This member's surveys of contested gateways.
 #[derive(Default)]
 pub struct Surveys {
-    all: Mutex<BTreeMap<GatewayId, (Role, Survey)>>,
+    pub(super) all: Mutex<BTreeMap<GatewayId, (Role, Survey)>>,
     thread: OnceLock<Thread>,
 }
 
@@ -68,13 +62,18 @@ impl Surveys {
         )
     }
 
-    /// Names the thread that calls [`Rounds::advance`].
+    /// Names the thread that makes the rounds.
     pub(super) fn run_on(&self, thread: Thread) {
         self.thread.get_or_init(|| thread);
     }
 
     /// Ends a round, unless the role has changed meanwhile. Returns the survey as it is then.
-    fn end_round(&self, gateway: GatewayId, role: Role, links: Vec<LinkView>) -> Option<Survey> {
+    pub(super) fn end_round(
+        &self,
+        gateway: GatewayId,
+        role: Role,
+        links: Vec<LinkView>,
+    ) -> Option<Survey> {
         let mut all = self.all.lock();
         let (_, survey) = all.get_mut(&gateway).filter(|(own, _)| *own == role)?;
         survey.end_round(BootTime(boot_time()), role, links);
@@ -82,96 +81,8 @@ impl Surveys {
     }
 }
 
-/// The role and the end of each round that waits for its answers.
-#[derive(Default)]
-pub(super) struct Rounds(BTreeMap<GatewayId, (Role, Instant)>);
-
-impl Rounds {
-    /// Ends the rounds that are due and begins the next. Returns the time of the next call.
-    pub(super) fn advance(
-        &mut self,
-        context: &MemberContext,
-        sensor: &mut dyn LinkSensor,
-    ) -> Option<Instant> {
-        let wanted = context.coordinator.surveys.all.lock().clone();
-        for (gateway, (role, _)) in self.0.extract_if(.., |id, _| !wanted.contains_key(id)) {
-            sensor.end_survey(gateway);
-            if role == Role::Successor {
-                // Neighbours beyond a split have used the former owner until now.
-                context.coordinator.announce(gateway);
-            }
-        }
-        for (gateway, (role, mut survey)) in wanted {
-            let end = self.0.get(&gateway).map(|(_, end)| *end);
-            if end.is_some_and(|end| Instant::now() < end) {
-                continue;
-            }
-            let surveyor = surveyor(context, gateway, role);
-            if end.is_some() {
-                let links = sensor.answers(gateway, &surveyor);
-                if let Some(after) = context.coordinator.surveys.end_round(gateway, role, links) {
-                    act_on_change(context, gateway, role, [&survey, &after]);
-                    survey = after;
-                }
-            }
-            sensor.ask(gateway, &surveyor, survey.asks_for_rival(role));
-            self.0
-                .insert(gateway, (role, Instant::now() + survey.pause()));
-        }
-        self.0.values().map(|(_, end)| *end).min()
-    }
-}
-
-fn surveyor(context: &MemberContext, gateway: GatewayId, role: Role) -> Surveyor {
-    let mut cluster = known_members(&context.coordinator.cluster);
-    context.replica.read(|state| {
-        cluster.extend(state.member_addresses().map(|(_, address)| address));
-        cluster.extend(state.policy().gateway_addresses());
-        let tenures = state.former_owners(state.clock()).map(|(tenure, _)| tenure);
-        let members = tenures
-            .filter(|t| t.gateway == gateway)
-            .filter_map(|t| state.member(&t.owner.member));
-        let former_owners = members
-            .flat_map(|member| &member.addresses)
-            .copied()
-            .collect();
-        let sas = state.sas_of(gateway).take(SAMPLED_SAS);
-        Surveyor {
-            peers: sas.map(|sa| sa.path.remote.ip()).collect(),
-            role,
-            cluster,
-            former_owners,
-        }
-    })
-}
-
-fn act_on_change(
-    context: &MemberContext,
-    id: GatewayId,
-    role: Role,
-    [before, after]: [&Survey; 2],
-) {
-    let mut links = before.views().iter().zip(after.views());
-    if role == Role::Successor && links.any(|(was, is)| is.has_rival && !was.has_rival) {
-        // A link is whole again, and the neighbours on its other part know only the former owner.
-        context.coordinator.announce(id);
-    }
-    if before.verdict() == after.verdict() {
-        return;
-    }
-    context.coordinator.look_at_surveys();
-    if let Some(why) = abstention(role, after) {
-        let gateway = context.gateways.parts.gateway_name(id);
-        log!(
-            GatewayDeclined,
-            gateway,
-            "this member leaves gateway {gateway} to a member that may be in holdover: {why}"
-        );
-    }
-}
-
 /// The reason why a member with a majority does not serve a gateway, if its survey says so.
-fn abstention(role: Role, survey: &Survey) -> Option<&'static str> {
+pub(super) fn abstention(role: Role, survey: &Survey) -> Option<&'static str> {
     if role == Role::FormerOwner || survey.verdict()? == Verdict::Serve {
         return None;
     }
