@@ -169,13 +169,13 @@ impl Member {
         let now = cx.now.boot();
         let lease = self.holder.remaining(GATEWAY, service.epoch, now);
         let promised = self.holder.promised_for(GATEWAY, service.epoch, now);
-        let standing = HoldoverFacts {
+        let facts = HoldoverFacts {
             lease,
             promised,
             verdict,
         };
         let can_watch = !cx.setup.is_routed && !cx.setup.has(Plant::Holdover);
-        service.permission = service.holdover.permission(now, standing, || can_watch);
+        service.permission = service.holdover.permission(now, facts, || can_watch);
         let span = service.permission.span().unwrap_or_default();
         let exclusive = match service.permission {
             Permission::Watched(_) => lease,

@@ -166,9 +166,9 @@ pub async fn correct_calendar(
     let offset = follow_majority(present, offsets, majority);
     if offset.abs_diff(present) > CALENDAR_TOLERANCE_MS {
         let since = clock.calendar_agreed();
-        let order = RecordCommand::SetCalendarOffset { offset, since };
+        let change = RecordCommand::SetCalendarOffset { offset, since };
         // A failure of the log is reported where it is observed.
-        let _ = log.propose(Command::ChangeRecords(Box::new(order))).await;
+        let _ = log.propose(Command::ChangeRecords(Box::new(change))).await;
     } else if has_majority {
         clock.note_calendar_agrees();
     }

@@ -306,16 +306,18 @@ impl Checker<'_> {
         Ok(true)
     }
 
-    async fn order(&self, user: &str, order: PeopleCommand) -> Option<Outcome> {
+    async fn change_account(&self, user: &str, change: PeopleCommand) -> Option<Outcome> {
         commit(
             self.node,
-            Command::ChangePeople(user.to_owned(), Box::new(order)),
+            Command::ChangePeople(user.to_owned(), Box::new(change)),
         )
         .await
     }
 
     async fn end(&self, user: &str, at: UnixMillis, why: &str) {
-        let outcome = self.order(user, PeopleCommand::EndSignIn(Some(at))).await;
+        let outcome = self
+            .change_account(user, PeopleCommand::EndSignIn(Some(at)))
+            .await;
         if matches!(outcome, Some(Outcome::Applied)) {
             log!(
                 SignInEndedByProvider,
@@ -326,7 +328,9 @@ impl Checker<'_> {
     }
 
     async fn shut_out(&self, user: &str, at: UnixMillis) {
-        let outcome = self.order(user, PeopleCommand::ShutOut(Some(at))).await;
+        let outcome = self
+            .change_account(user, PeopleCommand::ShutOut(Some(at)))
+            .await;
         if matches!(outcome, Some(Outcome::Applied)) {
             log!(
                 PersonShutOut,
@@ -348,12 +352,12 @@ impl Checker<'_> {
         if refresh_token.is_none() && groups.is_none() {
             return;
         }
-        let order = PeopleCommand::Confirm {
+        let change = PeopleCommand::Confirm {
             at,
             refresh_token,
             groups,
         };
-        let outcome = self.order(user, order).await;
+        let outcome = self.change_account(user, change).await;
         if let Some(Outcome::Refused(why)) = outcome {
             // Otherwise the person would keep groups that were taken away.
             let why = format!("the provider's answer cannot be recorded: {why}");

@@ -103,13 +103,13 @@ pub async fn end_sign_ins(node: &MemberHandle, logout: &Logout) -> Result<(), Oi
             let origin = session.provider.as_deref();
             origin.is_some_and(|(subject, grant)| logout.ends(subject, grant))
         });
-        let orders =
+        let changes =
             sessions.map(|session| Box::new(ConsoleSessionCommand::End(session.token.digest)));
-        Vec::from_iter(orders.map(Command::ChangeConsole))
+        Vec::from_iter(changes.map(Command::ChangeConsole))
     });
     for (user, at) in &people {
-        let order = Box::new(PeopleCommand::EndSignIn(Some(*at)));
-        commands.push(Command::ChangePeople(user.clone(), order));
+        let change = Box::new(PeopleCommand::EndSignIn(Some(*at)));
+        commands.push(Command::ChangePeople(user.clone(), change));
     }
     if commands.is_empty() {
         return Ok(());

@@ -37,8 +37,8 @@ pub(crate) fn portal_settings(node: &MemberHandle) -> Result<Portal, AdminError>
     portal.ok_or_else(|| AdminError::Refused(none.into()))
 }
 
-pub(crate) fn command(user: &str, order: PeopleCommand) -> Command {
-    Command::ChangePeople(user.to_owned(), Box::new(order))
+pub(crate) fn command(user: &str, change: PeopleCommand) -> Command {
+    Command::ChangePeople(user.to_owned(), Box::new(change))
 }
 
 /// Makes the link with which a user sets up a local account, and adds the user if there is none.
@@ -97,8 +97,8 @@ pub async fn remove_device(
     let owner = |state: &State| state.enrolled_device(&login).map(|d| d.owner.clone());
     let unknown = || AdminError::NotFound(format!("there is no device {login:?}"));
     let user = node.replica.read(owner).ok_or_else(unknown)?;
-    let order = PeopleCommand::RemoveDevice { login, keep: None };
-    commit(node, command(&user, order)).await?;
+    let change = PeopleCommand::RemoveDevice { login, keep: None };
+    commit(node, command(&user, change)).await?;
     Ok(RemoveDeviceResponse { user })
 }
 
@@ -140,7 +140,7 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     let none = Account::default();
     let account = state.account(name).unwrap_or(&none);
     let principal = &state.principal_of_user(name);
-    let standing = state.standing(principal, groups, now);
+    let limits = state.access_limits(principal, groups, now);
     let devices = account.devices.iter().filter_map(|login| {
         let device = state.enrolled_device(login)?;
         Some(Device {
@@ -165,12 +165,12 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         has_account: account.credential.is_some(),
         invited_until_ms: invitation.map(|open| clock.shown(open.until)),
         fresh_until_ms: state.fresh_until(name).map(|until| clock.shown(until)),
-        restriction: restriction(standing.restriction).into(),
+        restriction: restriction(limits.restriction).into(),
         devices: devices.collect(),
         tunnels: tunnels.take(MAX_SHOWN_OF_PERSON).collect(),
-        volume_used: state.volume_used(standing.quota, principal, now),
-        monthly_volume: standing.quota.and_then(|quota| quota.monthly_volume),
-        rate: standing.quota.and_then(|quota| quota.rate),
+        volume_used: state.volume_used(limits.quota, principal, now),
+        monthly_volume: limits.quota.and_then(|quota| quota.monthly_volume),
+        rate: limits.quota.and_then(|quota| quota.rate),
         destinations: destinations
             .iter()
             .take(MAX_SHOWN_OF_PERSON)

@@ -48,7 +48,7 @@ impl<'a> Admissions<'a> {
             attributes: PeerAttributes {
                 principal: user.clone(),
                 groups: groups.to_vec(),
-                restriction: state.standing(user, groups, now).restriction,
+                restriction: state.access_limits(user, groups, now).restriction,
                 connection: connection.name.clone(),
                 leased_dns: Vec::new(),
             },

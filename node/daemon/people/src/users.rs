@@ -286,12 +286,12 @@ async fn set_expiry(
     entry: Option<(Option<User>, User)>,
 ) -> Result<(), AdminError> {
     require_records(node, "the expiry of users")?;
-    let order = RecordCommand::SetExpiry {
+    let change = RecordCommand::SetExpiry {
         name: name.to_owned(),
         at: (at_ms != 0).then_some(UnixMillis(at_ms)),
         entry,
     };
-    commit(node, Command::ChangeRecords(Box::new(order))).await
+    commit(node, Command::ChangeRecords(Box::new(change))).await
 }
 
 /// Refuses a request for records that the cluster's format has no place for.

@@ -111,7 +111,7 @@ impl State {
             Command::NoteFormerOwner(tenure, time) => Ok(self.note_former_owner(tenure, *time)),
             Command::Evacuate { gateways, to } => Ok(self.evacuate(gateways, to)),
             Command::PutSas { epoch, records } => self.put_sas(*epoch, records),
-            Command::MoveSas(order) => self.move_sas(order),
+            Command::MoveSas(movement) => self.move_sas(movement),
             Command::Counters { .. }
             | Command::ReportReplayEdges { .. }
             | Command::ReportUsage { .. }
@@ -131,7 +131,7 @@ impl State {
             Command::ConfirmPolicy(version) => self.confirm_policy(*version),
             Command::RevertPolicy(version) => self.revert_policy(*version),
             Command::UpdateSessions { .. }
-            | Command::OrderSessions(_)
+            | Command::AuthorizeSessions(_)
             | Command::AcceptLogin(_)
             | Command::AnnounceNas { .. } => self.change_sessions(command),
             Command::UpdateDhcpLease { identity, lease } => {
@@ -143,7 +143,7 @@ impl State {
             Command::Audit(entry) => Ok(self.body.audit.write(entry)),
             Command::AddApiToken { name, token } => self.add_api_token(name, token),
             Command::RevokeApiToken(name) => self.revoke_api_token(name),
-            Command::ChangeConsole(order) => self.change_console(order),
+            Command::ChangeConsole(change) => self.change_console(change),
             Command::RevokeApiCertificates(tags) => Ok(self.revoke_api_certificates(tags)),
             Command::SetUser { .. }
             | Command::SuspendUser(_)
@@ -196,7 +196,7 @@ impl State {
                 epoch,
                 updates,
             } => self.update_sessions(*gateway, *epoch, updates),
-            Command::OrderSessions(order) => self.authorize_sessions(order),
+            Command::AuthorizeSessions(change) => self.authorize_sessions(change),
             Command::AcceptLogin(login) => Ok(self.accept_login(login)),
             Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
             _ => Ok(Outcome::Applied),
@@ -213,9 +213,9 @@ impl State {
             } => self.set_user(name, expected.as_deref(), user.as_deref()),
             Command::SuspendUser(name) => self.suspend_user(name),
             Command::LiftBar(name) => Ok(self.lift_bar(name)),
-            Command::ChangePeople(user, order) => self.change_people(user, order),
+            Command::ChangePeople(user, change) => self.change_people(user, change),
             Command::ResetAccounts => Ok(self.reset_accounts()),
-            Command::ChangeRecords(order) => self.change_records(order),
+            Command::ChangeRecords(change) => self.change_records(change),
             Command::SetSignInEndpoints(all) => Ok(self.set_sign_in_endpoints(all)),
             // The remaining commands do not concern users.
             _ => Ok(Outcome::Applied),

@@ -306,7 +306,7 @@ pub enum Command {
         updates: Vec<(SaId, SessionUpdate)>,
     },
     /// Ends sessions, or changes their terms.
-    OrderSessions(AuthorizationChange),
+    AuthorizeSessions(AuthorizationChange),
     /// Reports the RADIUS servers that do not answer a member.
     ReportSilentServers {
         /// The member's name.
@@ -661,7 +661,7 @@ pub enum Refusal {
     /// A login has to wait because of earlier failures.
     #[error("there were too many failed logins")]
     Throttled,
-    /// An order for an account is refused.
+    /// A change of an account is refused.
     #[error(transparent)]
     SignIn(crate::SignInRefusal),
 }

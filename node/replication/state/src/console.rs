@@ -94,12 +94,16 @@ impl ConsoleSessions {
         })
     }
 
-    /// Carries out an order.
+    /// Carries out a change.
     ///
     /// # Errors
     /// If the source of an addition has ended, or a limit is reached. Nothing has changed then.
-    pub fn apply(&mut self, order: &ConsoleSessionCommand, now: UnixMillis) -> Result<(), Refusal> {
-        match order {
+    pub fn apply(
+        &mut self,
+        change: &ConsoleSessionCommand,
+        now: UnixMillis,
+    ) -> Result<(), Refusal> {
+        match change {
             ConsoleSessionCommand::Add { new, source } => {
                 return self.add(new, source.as_ref(), now);
             }
@@ -164,20 +168,20 @@ impl State {
 
     pub(crate) fn change_console(
         &mut self,
-        order: &ConsoleSessionCommand,
+        change: &ConsoleSessionCommand,
     ) -> Result<Outcome, Refusal> {
-        if let ConsoleSessionCommand::Add { new, .. } = order
+        if let ConsoleSessionCommand::Add { new, .. } = change
             && !self.has_parent_of(&new.token)
         {
             return Err(Refusal::ConsoleSessionEnded);
         }
         let now = self.clock();
-        if let ConsoleSessionCommand::AddOnce(_, nonce) = order {
+        if let ConsoleSessionCommand::AddOnce(_, nonce) = change {
             self.check_nonce(nonce)?;
-            self.body.console.apply(order, now)?;
+            self.body.console.apply(change, now)?;
             self.keep_nonce(nonce);
         } else {
-            self.body.console.apply(order, now)?;
+            self.body.console.apply(change, now)?;
         }
         Ok(Outcome::Applied)
     }

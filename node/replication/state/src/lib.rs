@@ -105,8 +105,8 @@ pub use reservation::Reservation;
 pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use sessions::{
-    AcceptedLogin, AccountingSession, AuthorizationChange, EndCause, ORDER_WINDOW, SessionKey,
-    SessionStage, SessionTerms, SessionUpdate, Traffic,
+    AUTHORIZATION_WINDOW, AcceptedLogin, AccountingSession, AuthorizationChange, EndCause,
+    SessionKey, SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};

@@ -80,7 +80,7 @@ evergate_catalog::limits! {
 
     /// Disconnect and CoA requests in ten minutes. Each is remembered against replays; this allows
     /// 27 a second without a pause.
-    pub const MAX_ORDERS: usize = 16_384;
+    pub const MAX_AUTHORIZATION_CHANGES: usize = 16_384;
 
     /// Events that are kept. About 1 MB; a slower reader is notified that it missed events.
     pub const MAX_EVENTS: usize = 8192;

@@ -126,22 +126,22 @@ impl State {
     }
 
     /// Applies [`Command::MoveSas`](crate::Command::MoveSas).
-    pub(crate) fn move_sas(&mut self, order: &SaMove) -> Result<Outcome, Refusal> {
-        self.check_move(order)?;
-        if self.iv_prefix(order.to.0).is_none() {
-            self.body.moves.issue_prefix(order.to.0)?;
+    pub(crate) fn move_sas(&mut self, movement: &SaMove) -> Result<Outcome, Refusal> {
+        self.check_move(movement)?;
+        if self.iv_prefix(movement.to.0).is_none() {
+            self.body.moves.issue_prefix(movement.to.0)?;
         }
-        self.record_replay_edges(order.from.0, order.from.1, &order.edges)?;
+        self.record_replay_edges(movement.from.0, movement.from.1, &movement.edges)?;
         self.body.moves.count += 1;
-        for (&id, moved) in &order.sas {
-            self.move_sa(id, moved, order.to);
+        for (&id, moved) in &movement.sas {
+            self.move_sa(id, moved, movement.to);
         }
         Ok(Outcome::Applied)
     }
 
-    fn check_move(&self, order: &SaMove) -> Result<(), Refusal> {
-        let (from, epoch) = order.from;
-        let (to, to_epoch) = order.to;
+    fn check_move(&self, movement: &SaMove) -> Result<(), Refusal> {
+        let (from, epoch) = movement.from;
+        let (to, to_epoch) = movement.to;
         self.check_epoch(from, epoch)?;
         // The refusal of `check_epoch` would tell the proposer that it has lost its own gateway.
         let is_served = self.check_epoch(to, to_epoch).is_ok();
@@ -151,7 +151,7 @@ impl State {
         if epoch >= FIRST_IV_PREFIX {
             return Err(Refusal::Limit("epochs of a gateway whose SAs move"));
         }
-        for (&sa, moved) in &order.sas {
+        for (&sa, moved) in &movement.sas {
             let record = self.sa(sa).filter(|r| r.gateway == from);
             let record = record.ok_or(Refusal::WrongGateway { sa, given: from })?;
             if record.revision != moved.revision || !self.can_move(record) {

@@ -42,7 +42,7 @@ impl Topic {
             | Command::UpdateDhcpLease { .. }
             | Command::Terminate(_)
             | Command::UpdateSessions { .. }
-            | Command::OrderSessions(_)
+            | Command::AuthorizeSessions(_)
             | Command::AcceptLogin(_) => Self::Sas,
             Command::SetUser { .. } | Command::ChangePeople(..) => Self::People,
             Command::ChangeRecords(change)

@@ -174,8 +174,8 @@ impl State {
     }
 
     /// Applies [`Command::ChangeRecords`](crate::Command::ChangeRecords).
-    pub(crate) fn change_records(&mut self, order: &RecordCommand) -> Result<Outcome, Refusal> {
-        match order {
+    pub(crate) fn change_records(&mut self, change: &RecordCommand) -> Result<Outcome, Refusal> {
+        match change {
             RecordCommand::SetExpiry { name, at, entry } => {
                 if let Some((expected, user)) = entry {
                     self.set_user(name, expected.as_ref(), Some(user))?;

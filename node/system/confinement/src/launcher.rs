@@ -16,12 +16,12 @@ use tokio::{
     sync::oneshot,
 };
 
-type Order = Box<dyn FnOnce() + Send>;
+type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts programs on a thread that keeps the limits which its creator had when the launcher was
 /// created.
 #[derive(Clone, Debug)]
-pub struct Launcher(mpsc::Sender<Option<Order>>);
+pub struct Launcher(mpsc::Sender<Option<Job>>);
 
 impl Launcher {
     /// Starts the thread, which first runs `prepare`. The thread ends when the last clone is
@@ -30,13 +30,10 @@ impl Launcher {
     /// # Errors
     /// If no thread can be started.
     pub fn start(prepare: impl FnOnce() + Send + 'static) -> io::Result<Self> {
-        let (sender, orders) = mpsc::channel::<Option<Order>>();
+        let (sender, jobs) = mpsc::channel::<Option<Job>>();
         Task::essential("launcher").spawn_thread(move || {
             prepare();
-            orders
-                .into_iter()
-                .map_while(|order| order)
-                .for_each(|order| order());
+            jobs.into_iter().map_while(|job| job).for_each(|job| job());
         })?;
         Ok(Self(sender))
     }
@@ -68,9 +65,9 @@ impl Launcher {
             let _ = answer.send(enforced.and_then(|()| command.spawn()));
         };
         // Rules cannot be lifted, so each program has a thread to itself for a moment.
-        let order = move || drop(Task::contained("launch").spawn_thread(spawn));
+        let job = move || drop(Task::contained("launch").spawn_thread(spawn));
         // Whatever fails on the way drops `answer`.
-        let _ = self.0.send(Some(Box::new(order)));
+        let _ = self.0.send(Some(Box::new(job)));
         let lost = |_| io::Error::other("there is no thread to start the program");
         answered.await.map_err(lost)?
     }

@@ -29,7 +29,7 @@ pub(crate) struct ApiClient {
     pub(super) from: Option<SocketAddr>,
     /// The credentials that apply to calls without a token.
     proof: Proof,
-    standing: Mutex<ClientState>,
+    state: Mutex<ClientState>,
     /// Cancelled to close the connection, and when it is closed.
     pub(super) closed: CancellationToken,
 }
@@ -60,14 +60,14 @@ impl ApiClient {
         proof: Proof,
         probation: Option<HandshakePermit>,
     ) -> Arc<Self> {
-        let standing = ClientState {
+        let state = ClientState {
             probation,
             ..ClientState::default()
         };
         Arc::new(Self {
             from,
             proof,
-            standing: Mutex::new(standing),
+            state: Mutex::new(state),
             closed: CancellationToken::new(),
         })
     }
@@ -87,8 +87,8 @@ impl ApiClient {
         matches!(self.proof, Proof::Console)
     }
 
-    fn standing(&self) -> MutexGuard<'_, ClientState> {
-        self.standing.lock()
+    fn state(&self) -> MutexGuard<'_, ClientState> {
+        self.state.lock()
     }
 
     /// The caller of a call with this authorization header. A token takes precedence over a
@@ -104,7 +104,7 @@ impl ApiClient {
                 let caller = access.bearer(&digest)?;
                 // On a console's connection, each response checks its own token again.
                 if !self.is_console() {
-                    self.standing().tokens.insert(digest);
+                    self.state().tokens.insert(digest);
                 }
                 caller
             }
@@ -117,18 +117,18 @@ impl ApiClient {
                 Proof::Chain(tls, chain) => tls.caller(&access.node, chain)?,
             },
         };
-        let mut standing = self.standing();
-        if let Some(probation) = &standing.probation {
+        let mut state = self.state();
+        if let Some(probation) = &state.probation {
             probation.proven();
-            standing.place = Some(access.connections.take(caller.role, "connections")?);
-            standing.probation = None;
+            state.place = Some(access.connections.take(caller.role, "connections")?);
+            state.probation = None;
         }
         Ok(caller)
     }
 
     /// Whether the client has yet to authenticate, or found no slot when it did.
     pub(super) fn is_on_probation(&self) -> bool {
-        self.standing().place.is_none()
+        self.state().place.is_none()
     }
 
     /// Checks the credentials that the client has shown again. Streams outlast the check of their
@@ -141,7 +141,7 @@ impl ApiClient {
         {
             return Err(error);
         }
-        let shown = self.standing().tokens.clone();
+        let shown = self.state().tokens.clone();
         let mut shown = shown.iter();
         shown.try_for_each(|digest| access.bearer(digest).map(drop))
     }
@@ -178,7 +178,7 @@ impl ApiStream {
     /// A connection to the console socket, with its slot.
     pub(super) fn console(stream: UnixStream, slot: OwnedSemaphorePermit) -> Self {
         let client = ApiClient::new(None, Proof::Console, None);
-        client.standing().place = Some(slot);
+        client.state().place = Some(slot);
         Self::new(Box::new(stream), client)
     }
 

@@ -117,8 +117,8 @@ impl Access {
         let nonce = person.nonce;
         let mut session = unissued(person, name, role, times);
         let token = sessions::issue(&mut session, sessions::now(node), PROVIDER_SESSION_LIFETIME);
-        let order = ConsoleSessionCommand::AddOnce(Box::new(session.clone()), nonce);
-        match sessions::try_commit(node, order).await? {
+        let change = ConsoleSessionCommand::AddOnce(Box::new(session.clone()), nonce);
+        match sessions::try_commit(node, change).await? {
             true => Ok((token, session)),
             false => Err(AdminError::Unavailable(
                 "no quorum: use a sign-in code or an API token, for a session that can read".into(),

@@ -118,19 +118,19 @@ fn refused(why: &Refusal) -> AdminError {
     }
 }
 
-fn command(order: ConsoleSessionCommand) -> Command {
-    Command::ChangeConsole(Box::new(order))
+fn command(change: ConsoleSessionCommand) -> Command {
+    Command::ChangeConsole(Box::new(change))
 }
 
-/// Commits an order if that is possible soon, and returns whether it is known to be committed.
+/// Commits a change if that is possible soon, and returns whether it is known to be committed.
 pub(super) async fn try_commit(
     node: &MemberContext,
-    order: ConsoleSessionCommand,
+    change: ConsoleSessionCommand,
 ) -> Result<bool, AdminError> {
     if !can_commit(node) {
         return Ok(false);
     }
-    let proposed = node.log.propose(command(order));
+    let proposed = node.log.propose(command(change));
     match tokio::time::timeout(SIGN_IN_TIMEOUT, proposed).await {
         Ok(Ok(Outcome::Refused(why))) => Err(refused(&why)),
         Ok(Ok(_)) => Ok(true),
@@ -222,9 +222,9 @@ impl Access {
         })
     }
 
-    fn order_restricted(&self, order: &ConsoleSessionCommand) -> Result<(), AdminError> {
+    fn change_restricted(&self, change: &ConsoleSessionCommand) -> Result<(), AdminError> {
         let now = now(&self.node);
-        let applied = self.restricted.lock().sessions.apply(order, now);
+        let applied = self.restricted.lock().sessions.apply(change, now);
         applied.map_err(|why| refused(&why))
     }
 
@@ -308,7 +308,7 @@ impl Access {
             secret = issue_restricted(&mut code, now(node), lifetime);
             let new = code.clone();
             let source = None;
-            self.order_restricted(&ConsoleSessionCommand::Add { new, source })?;
+            self.change_restricted(&ConsoleSessionCommand::Add { new, source })?;
             restricted = restriction(node);
         }
         Ok(CreateSignInCodeResponse {
@@ -391,7 +391,7 @@ impl Access {
                 // If this is lost, the code can still be committed only once.
                 let _ = end_later(node, credential);
             } else {
-                self.order_restricted(&ConsoleSessionCommand::Add { new, source })?;
+                self.change_restricted(&ConsoleSessionCommand::Add { new, source })?;
             }
         }
         let found = Found {
@@ -407,7 +407,7 @@ impl Access {
         let node = &*self.node;
         let digest = found.session.token.digest;
         if found.is_restricted {
-            self.order_restricted(&ConsoleSessionCommand::End(digest))?;
+            self.change_restricted(&ConsoleSessionCommand::End(digest))?;
         } else if !try_commit(node, ConsoleSessionCommand::End(digest)).await? {
             end_later(node, digest)?;
             let late = "no quorum: the session ends if the quorum returns";
@@ -455,11 +455,11 @@ impl Access {
             return Err(AdminError::NotFound(none));
         }
         let node = &*self.node;
-        let order = ConsoleSessionCommand::Revoke(name.clone());
-        self.order_restricted(&order)?;
+        let change = ConsoleSessionCommand::Revoke(name.clone());
+        self.change_restricted(&change)?;
         let now = now(node);
         if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
-            evergate_api::commit(node, command(order)).await?;
+            evergate_api::commit(node, command(change)).await?;
         }
         Ok(RevokeSessionsResponse {
             count: count.try_into().unwrap_or(u32::MAX),
@@ -505,8 +505,8 @@ mod tests {
         let new = session(ConsoleSessionKind::Code);
         let source = None;
         let code = new.token.digest;
-        let order = ConsoleSessionCommand::Add { new, source };
-        committed.apply(&order, NOW).unwrap();
+        let change = ConsoleSessionCommand::Add { new, source };
+        committed.apply(&change, NOW).unwrap();
         let mut new = session(ConsoleSessionKind::Person);
         let digest = secrets::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));
         assert_eq!(new.token.role, ApiRole::Reader);

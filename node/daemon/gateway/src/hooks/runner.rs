@@ -106,11 +106,11 @@ impl HookRunner {
 
 fn begin(launcher: &HookLauncher) -> Vec<mpsc::Sender<LaneMessage>> {
     let lane = |_| {
-        let (sender, mut orders) = mpsc::channel(QUEUE);
+        let (sender, mut jobs) = mpsc::channel(QUEUE);
         let launcher = launcher.clone();
         Task::contained("updown-hook").spawn(async move {
-            while let Some(order) = orders.recv().await {
-                match order {
+            while let Some(job) = jobs.recv().await {
+                match job {
                     LaneMessage::Run(job) => run(&launcher, job, RUN_TIMEOUT).await,
                     LaneMessage::Flush(tell) => drop(tell.send(())),
                 }

@@ -1,7 +1,7 @@
 //! Serves Disconnect and CoA requests (RFC 5176).
 //!
 //! Every member knows every session, so the member that receives a request finds the matching
-//! sessions and commits an order, which the sessions' owners carry out. The log also remembers the
+//! sessions and commits a change, which the sessions' owners carry out. The log also remembers the
 //! request, so a repeated or replayed request gets the same answer from any member, and has no
 //! effect.
 
@@ -18,7 +18,9 @@ use evergate_radius::{
     Attribute, Code, Datagram, Listener, Packet, PacketError,
     dynamic::{Changes, Criterion, ErrorCause, Request, respond},
 };
-use evergate_state::{AuthorizationChange, Command, ORDER_WINDOW, SessionKey, SessionTerms, State};
+use evergate_state::{
+    AUTHORIZATION_WINDOW, AuthorizationChange, Command, SessionKey, SessionTerms, State,
+};
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -281,7 +283,7 @@ impl Group {
 /// RFC 5176 §6.3.
 fn is_current(packet: &Packet, dae: &DynamicAuthorization) -> bool {
     match packet.attributes().integer(Attribute::EVENT_TIMESTAMP) {
-        Some(sent) => (calendar().0 / 1000).abs_diff(sent.into()) < ORDER_WINDOW.as_secs(),
+        Some(sent) => (calendar().0 / 1000).abs_diff(sent.into()) < AUTHORIZATION_WINDOW.as_secs(),
         None => !dae.require_timestamp,
     }
 }
@@ -317,16 +319,16 @@ async fn carry_out(
     if !groups.iter().any(names_us) {
         return Ok(Err(ErrorCause::NasIdentificationMismatch));
     }
-    if log.read(|state| state.order_result(&id)).is_none() {
-        let order = AuthorizationChange {
+    if log.read(|state| state.authorization_result(&id)).is_none() {
+        let change = AuthorizationChange {
             id,
             sessions: log.read(|state| matching(state, groups, &request.criteria)),
             terms: request.changes.map(terms),
         };
-        let committed = log.propose(Command::OrderSessions(order)).await;
+        let committed = log.propose(Command::AuthorizeSessions(change)).await;
         committed.map_err(|_| Ignored::Log)?;
     }
-    Ok(match log.read(|state| state.order_result(&id)) {
+    Ok(match log.read(|state| state.authorization_result(&id)) {
         Some(true) => Ok(()),
         Some(false) => Err(ErrorCause::SessionContextNotFound),
         None => Err(ErrorCause::ResourcesUnavailable),

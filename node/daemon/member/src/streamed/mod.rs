@@ -79,7 +79,7 @@ pub struct Streams(Arc<[TopicHandle]>);
 
 struct TopicHandle {
     kind: Kind,
-    /// Orders come from changes of ownership, and from members that connect, which pause between
+    /// Commands come from changes of ownership, and from members that connect, which pause between
     /// attempts. None may be lost.
     commands: mpsc::UnboundedSender<WorkerCommand>,
     status: Arc<Mutex<StreamStatus>>,

@@ -99,7 +99,7 @@ struct Worker<T: Topic> {
     status: Arc<Mutex<StreamStatus>>,
 }
 
-/// Starts the thread of a topic, which ends when `orders` is closed.
+/// Starts the thread of a topic, which ends when `commands` is closed.
 pub(super) fn spawn<T: Topic>(
     topic: T,
     replica: Replica,

@@ -143,7 +143,7 @@ fn principal(
 
 /// The answer about a user whom no connection admits.
 fn not_admitted(state: &State, user: &Principal, now: UnixMillis) -> ExplainAccessResponse {
-    let restriction = state.standing(user, &[], now).restriction;
+    let restriction = state.access_limits(user, &[], now).restriction;
     let reason = bar(user, restriction).unwrap_or_else(|| match user.source {
         Source::Local => format!("no connection admits {user} as a local user"),
         _ => format!("no connection admits {user}"),

@@ -92,7 +92,7 @@ impl PortalApi {
         self.new_devices.pass(user, now)?;
         let login = new_login();
         let password = new_password();
-        let order = PeopleCommand::AddDevice {
+        let change = PeopleCommand::AddDevice {
             by: by.digest,
             login: login.clone(),
             device: EnrolledDevice {
@@ -104,7 +104,7 @@ impl PortalApi {
                 last_login: None,
             },
         };
-        self.order(user, order).await?;
+        self.change_account(user, change).await?;
         log!(DeviceAdded, user, %from, device = login.as_str(), "a person has added a device");
         Ok(DeviceCredential {
             login,
@@ -130,8 +130,8 @@ impl PortalApi {
             label: device.label,
             format: device.format,
         };
-        let order = PeopleCommand::Link(session.digest, link);
-        self.order(user, order).await?;
+        let change = PeopleCommand::Link(session.digest, link);
+        self.change_account(user, change).await?;
         Ok(portal::DeviceLink { token })
     }
 
@@ -165,11 +165,11 @@ impl PortalApi {
         let unknown = || refused(&SignInRefusal::UnknownDevice.into());
         own.await.ok_or_else(unknown)?;
         let _slot = self.with_session.take()?;
-        let order = PeopleCommand::RemoveDevice {
+        let change = PeopleCommand::RemoveDevice {
             login: login.to_owned(),
             keep: Some(session.digest),
         };
-        self.order(user, order).await?;
+        self.change_account(user, change).await?;
         log!(DeviceRemoved, user, %from, device = login, "a person has removed a device");
         Ok(())
     }

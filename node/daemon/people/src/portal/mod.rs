@@ -122,8 +122,8 @@ impl PortalApi {
         }
     }
 
-    async fn order(&self, user: &str, order: PeopleCommand) -> Result<(), AdminError> {
-        self.commit(accounts::command(user, order)).await
+    async fn change_account(&self, user: &str, change: PeopleCommand) -> Result<(), AdminError> {
+        self.commit(accounts::command(user, change)).await
     }
 }
 

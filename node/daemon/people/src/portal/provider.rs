@@ -94,7 +94,8 @@ impl PortalApi {
                 (!state.is_shut_out(user, now)).then(|| user.clone())
             });
             if let Some(user) = admitted {
-                self.order(&user, PeopleCommand::ShutOut(None)).await?;
+                self.change_account(&user, PeopleCommand::ShutOut(None))
+                    .await?;
             }
             return Err(AdminError::Denied(format!(
                 "your account at {} is not admitted to this VPN: ask your administrator",
@@ -114,13 +115,13 @@ impl PortalApi {
             )));
         }
         let user = self.node.replica.read(|state| user_of(state, &person))?;
-        let proving = SignInProof::Provider {
+        let proof = SignInProof::Provider {
             subject: person.subject,
             groups: person.groups,
             nonce: person.nonce,
             grant: person.grant,
         };
-        self.start_session(&user, proving, from).await
+        self.start_session(&user, proof, from).await
     }
 
     pub(super) async fn log_out(&self, token: &str) -> Result<(), AdminError> {

@@ -23,20 +23,20 @@ impl PortalApi {
     pub(super) async fn start_session(
         &self,
         user: &str,
-        proving: SignInProof,
+        proof: SignInProof,
         from: SocketAddr,
     ) -> Result<SignInResponse, AdminError> {
         let now = self.clock().now();
         self.sign_ins.pass(user, now)?;
-        let by = match proving {
+        let by = match proof {
             SignInProof::Invitation { .. } => "invitation",
             SignInProof::Code { .. } => "password",
             SignInProof::Provider { .. } => "provider",
         };
         let (token, digest) = TokenKind::Session.issue(user);
         let until = now + PORTAL_SESSION_LIFETIME;
-        let order = PeopleCommand::SignIn(proving, PortalSession { digest, until });
-        self.order(user, order).await?;
+        let change = PeopleCommand::SignIn(proof, PortalSession { digest, until });
+        self.change_account(user, change).await?;
         log!(PersonSignedIn, user, %from, by, "a person has signed in");
         Ok(SignInResponse {
             token,
@@ -76,8 +76,8 @@ impl PortalApi {
     ) -> Result<(), AdminError> {
         let _slot = self.authenticate(session).await?;
         let user = session.user.as_str();
-        let order = PeopleCommand::SignOut(session.digest);
-        self.order(user, order).await?;
+        let change = PeopleCommand::SignOut(session.digest);
+        self.change_account(user, change).await?;
         log!(PersonSignedOut, user, %from, "a person has signed out");
         Ok(())
     }

@@ -125,7 +125,7 @@ impl Balancer {
     ) -> Option<GatewayId> {
         let to = self.choose_once(request, reachable, |balancer| {
             let best = balancer.best(reachable)?;
-            match balancer.standing(here) {
+            match balancer.load_of(here) {
                 Some(own) if own.gateway.is_open && !own.yields_to(&best) => {
                     // The peer stays with this member, though maybe not with this gateway.
                     let is_own = |id| own.owner.gateways.iter().any(|g| g.id == id);
@@ -159,7 +159,7 @@ impl Balancer {
 
     /// Whether a gateway's owner has so many more peers than another member that some should move.
     pub fn is_overloaded(&self, here: GatewayId) -> bool {
-        let both = self.standing(here).zip(self.best(&|_| true));
+        let both = self.load_of(here).zip(self.best(&|_| true));
         both.is_some_and(|(own, best)| own.share(0.0) > best.share(1.0) * OVERLOADED)
     }
 
@@ -171,7 +171,7 @@ impl Balancer {
         leaving: u32,
         reachable: Reachable<'_>,
     ) -> Option<GatewayId> {
-        let mut own = self.standing(here)?;
+        let mut own = self.load_of(here)?;
         let best = self.best(reachable)?;
         // Only real SAs count here, so that forged requests cannot cause established peers to be
         // redirected.
@@ -203,7 +203,7 @@ impl Balancer {
     /// The emptiest usable gateway of the least loaded member.
     fn best(&self, reachable: Reachable<'_>) -> Option<GatewayLoad<'_>> {
         let usable = self
-            .standings()
+            .loads()
             .filter(|s| s.gateway.is_open && reachable(s.gateway.id));
         usable.min_by(|a, b| {
             let by_owner = a.load(1.0).total_cmp(&b.load(1.0));
@@ -211,11 +211,11 @@ impl Balancer {
         })
     }
 
-    fn standing(&self, gateway: GatewayId) -> Option<GatewayLoad<'_>> {
-        self.standings().find(|s| s.gateway.id == gateway)
+    fn load_of(&self, gateway: GatewayId) -> Option<GatewayLoad<'_>> {
+        self.loads().find(|s| s.gateway.id == gateway)
     }
 
-    fn standings(&self) -> impl Iterator<Item = GatewayLoad<'_>> {
+    fn loads(&self) -> impl Iterator<Item = GatewayLoad<'_>> {
         let peers = |g: &LoadedGateway| {
             f64::from(g.sas) + f64::from(self.expected.get(&g.id).map_or(0, Expected::count))
         };

@@ -112,14 +112,14 @@ impl Holdover {
     pub fn permission(
         &mut self,
         now: BootTime,
-        standing: HoldoverFacts,
+        facts: HoldoverFacts,
         start_watch: impl FnOnce() -> bool,
     ) -> Permission {
         let HoldoverFacts {
             lease,
             promised,
             verdict,
-        } = standing;
+        } = facts;
         if !lease.is_zero() {
             self.lease_end = Some(now.after(lease));
         }
@@ -127,7 +127,7 @@ impl Holdover {
         let is_late = lease <= (self.timing.renew * 3).min(self.timing.grant / 2);
         let withdraws = self.watch != Watch::Yielded && verdict == Some(Verdict::Abstain);
         if is_late && left > lease && !withdraws {
-            self.keep_watching(now, standing, start_watch);
+            self.keep_watching(now, facts, start_watch);
         } else {
             self.watch = Watch::Off;
         }
@@ -152,16 +152,11 @@ impl Holdover {
         self.watch = Watch::Blind(now);
     }
 
-    fn keep_watching(
-        &mut self,
-        now: BootTime,
-        standing: HoldoverFacts,
-        start: impl FnOnce() -> bool,
-    ) {
+    fn keep_watching(&mut self, now: BootTime, facts: HoldoverFacts, start: impl FnOnce() -> bool) {
         let is_due = match self.watch {
             Watch::Off => true,
             Watch::Blind(since) => now >= since.after(RETRY),
-            Watch::Yielded => standing.verdict == Some(Verdict::Serve),
+            Watch::Yielded => facts.verdict == Some(Verdict::Serve),
             Watch::On | Watch::Impossible => false,
         };
         if is_due {
@@ -204,12 +199,12 @@ mod tests {
     }
 
     fn with(holdover: &mut Holdover, now: u64, lease: u64, verdict: Option<Verdict>) -> Permission {
-        let standing = HoldoverFacts {
+        let facts = HoldoverFacts {
             lease: ms(lease),
             verdict,
             ..HoldoverFacts::default()
         };
-        holdover.permission(BootTime(ms(now)), standing, || true)
+        holdover.permission(BootTime(ms(now)), facts, || true)
     }
 
     fn limited_to(limit: u64) -> Holdover {
@@ -238,11 +233,11 @@ mod tests {
     fn promises_hold_up_to_the_limit() {
         let mut holdover = limited_to(500);
         at(&mut holdover, 0);
-        let standing = HoldoverFacts {
+        let facts = HoldoverFacts {
             promised: ms(300),
             ..HoldoverFacts::default()
         };
-        let promised = |now| holdover.permission(BootTime(ms(now)), standing, || false);
+        let promised = |now| holdover.permission(BootTime(ms(now)), facts, || false);
         let expected = [Promised(ms(300)), Promised(ms(50)), Silent];
         assert_eq!([400, 800, 850].map(promised), expected);
     }

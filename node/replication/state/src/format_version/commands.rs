@@ -37,7 +37,7 @@ impl Command {
             | Self::Dismiss { .. }
             | Self::PlaceMember { .. }
             | Self::UpdateSessions { .. }
-            | Self::OrderSessions { .. }
+            | Self::AuthorizeSessions { .. }
             | Self::ReportSilentServers { .. }
             | Self::ReportAddresses { .. }
             | Self::DeclareLeaseTerms { .. }
@@ -72,9 +72,9 @@ impl Command {
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
             Self::ChangePki(_, change) => of_pki(change),
-            Self::ChangeConsole(order) => of_console(order),
-            Self::ChangePeople(_, order) => of_people(order),
-            Self::ChangeRecords(order) => of_records(order),
+            Self::ChangeConsole(change) => of_console(change),
+            Self::ChangePeople(_, change) => of_people(change),
+            Self::ChangeRecords(change) => of_records(change),
         }
     }
 }
@@ -101,8 +101,8 @@ fn of_pki(change: &PkiChange) -> FormatVersion {
     }
 }
 
-fn of_console(order: &ConsoleSessionCommand) -> FormatVersion {
-    match order {
+fn of_console(change: &ConsoleSessionCommand) -> FormatVersion {
+    match change {
         ConsoleSessionCommand::Add { .. }
         | ConsoleSessionCommand::End { .. }
         | ConsoleSessionCommand::Revoke { .. }
@@ -110,8 +110,8 @@ fn of_console(order: &ConsoleSessionCommand) -> FormatVersion {
     }
 }
 
-fn of_people(order: &PeopleCommand) -> FormatVersion {
-    match order {
+fn of_people(change: &PeopleCommand) -> FormatVersion {
+    match change {
         PeopleCommand::Invite { .. }
         | PeopleCommand::SignIn { .. }
         | PeopleCommand::SignOut { .. }
@@ -125,8 +125,8 @@ fn of_people(order: &PeopleCommand) -> FormatVersion {
     }
 }
 
-fn of_records(order: &RecordCommand) -> FormatVersion {
-    match order {
+fn of_records(change: &RecordCommand) -> FormatVersion {
+    match change {
         RecordCommand::SetExpiry { .. }
         | RecordCommand::AddVolumes { .. }
         | RecordCommand::SetCalendarOffset { .. } => FormatVersion::SECOND,

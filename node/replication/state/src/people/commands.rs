@@ -1,4 +1,4 @@
-//! The changes of accounts. Whoever proposes an order has checked the password, the code or the
+//! The changes of accounts. Whoever proposes a change has checked the password, the code or the
 //! provider's token; apply checks that this proof is still the current one, and unused.
 
 use super::{
@@ -95,7 +95,7 @@ pub enum PeopleCommand {
     CountWrongCode,
 }
 
-/// The reason why an order for an account is refused. The text is meant for the person.
+/// The reason why a change of an account is refused. The text is meant for the person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignInRefusal {
     /// The link, code, token or session is not valid any more.
@@ -131,15 +131,15 @@ impl State {
     pub(crate) fn change_people(
         &mut self,
         user: &str,
-        order: &PeopleCommand,
+        change: &PeopleCommand,
     ) -> Result<Outcome, Refusal> {
         let known = self.account(user).cloned();
         let now = self.clock();
-        let is_first = matches!(order, PeopleCommand::Invite(_) | PeopleCommand::SignIn(..));
+        let is_first = matches!(change, PeopleCommand::Invite(_) | PeopleCommand::SignIn(..));
         require(known.is_some() || is_first, SignInRefusal::Spent)?;
         let mut account = known.unwrap_or_default();
         let at = account.sign_in.as_ref().map(|sign_in| sign_in.at);
-        match order {
+        match change {
             PeopleCommand::Invite(invitation) => {
                 require(self.may_sign_in(user, now), SignInRefusal::Barred)?;
                 require(account.subject().is_none(), SignInRefusal::NameTaken)?;
@@ -171,7 +171,7 @@ impl State {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
                 account.end_sign_in();
                 account.admitted_at = None;
-                // Nothing may prevent this order, and without a sign-in no group has any effect.
+                // Nothing may prevent this change, and without a sign-in no group has any effect.
                 let _ = self.set_groups(user, &[]);
                 self.body.user_changes += 1;
             }

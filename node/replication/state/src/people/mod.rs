@@ -4,13 +4,13 @@
 //! user is disabled. Whatever works only once is used up in the apply step, and therefore once in
 //! the whole cluster. Tokens are kept as their SHA-256.
 
+mod access;
 mod commands;
 mod rules;
-mod standing;
 
+pub use access::{AccessLimits, PeerAccess, PeerAttributes, Restriction};
 pub use commands::{PeopleCommand, SignInProof, SignInRefusal};
 pub use rules::RuleCompiler;
-pub use standing::{AccessLimits, PeerAccess, PeerAttributes, Restriction};
 
 use crate::{
     calendar::TokenExpiries,

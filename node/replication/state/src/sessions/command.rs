@@ -4,7 +4,7 @@ use super::{EndCause, SessionKey, SessionStage, SessionTerms, Traffic};
 use crate::{
     command::{Outcome, Refusal},
     endings::SaKey,
-    limits::{MAX_ALERTS, MAX_ORDERS},
+    limits::{MAX_ALERTS, MAX_AUTHORIZATION_CHANGES},
     state::State,
 };
 use evergate_model::{GatewayId, SaId};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The maximum offset of a Disconnect or CoA request's timestamp from ours, in either direction
 /// (RFC 5176 §6.3). A request is remembered for as long as it could be accepted.
-pub const ORDER_WINDOW: Duration = Duration::from_secs(300);
+pub const AUTHORIZATION_WINDOW: Duration = Duration::from_secs(300);
 
 /// An update from the owner of a gateway about one of its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,9 +42,9 @@ pub struct AuthorizationChange {
 }
 
 impl State {
-    /// Whether a recent order found a session; `None` if there was no such order.
-    pub fn order_result(&self, id: &[u8; 16]) -> Option<bool> {
-        let (until, found) = self.body.sessions.orders.get(id)?;
+    /// Whether a recent change found a session; `None` if there was no such change.
+    pub fn authorization_result(&self, id: &[u8; 16]) -> Option<bool> {
+        let (until, found) = self.body.sessions.authorization_changes.get(id)?;
         (*until >= self.clock()).then_some(*found)
     }
 
@@ -98,32 +98,39 @@ impl State {
 
     pub(crate) fn authorize_sessions(
         &mut self,
-        order: &AuthorizationChange,
+        change: &AuthorizationChange,
     ) -> Result<Outcome, Refusal> {
-        if self.order_result(&order.id).is_some() {
+        if self.authorization_result(&change.id).is_some() {
             return Ok(Outcome::Applied);
         }
         let now = self.body.clock;
         let sessions = &mut self.body.sessions;
-        let recent = sessions.orders.values().filter(|(until, _)| *until >= now);
-        if recent.count() >= MAX_ORDERS {
+        let recent = sessions
+            .authorization_changes
+            .values()
+            .filter(|(until, _)| *until >= now);
+        if recent.count() >= MAX_AUTHORIZATION_CHANGES {
             return Err(Refusal::Limit("recent Disconnect and CoA requests"));
         }
-        sessions.orders.retain(|_, (until, _)| *until >= now);
+        sessions
+            .authorization_changes
+            .retain(|_, (until, _)| *until >= now);
         let mut found = false;
-        for key in &order.sessions {
+        for key in &change.sessions {
             if let Some(session) = sessions.all.get_mut(key).filter(|s| s.is_open()) {
                 found = true;
-                match &order.terms {
+                match &change.terms {
                     Some(terms) => session.change(terms, now),
                     None => session.terminate(EndCause::AdminReset),
                 }
             }
         }
-        let until = now + 2 * ORDER_WINDOW;
-        sessions.orders.insert(order.id, (until, found));
+        let until = now + 2 * AUTHORIZATION_WINDOW;
+        sessions
+            .authorization_changes
+            .insert(change.id, (until, found));
         sessions.changes += 1;
-        self.end_sessions(order.sessions.iter().copied());
+        self.end_sessions(change.sessions.iter().copied());
         Ok(Outcome::Applied)
     }
 

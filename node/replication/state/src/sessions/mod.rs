@@ -12,7 +12,7 @@ mod command;
 mod session;
 
 pub use accepted::AcceptedLogin;
-pub use command::{AuthorizationChange, ORDER_WINDOW, SessionUpdate};
+pub use command::{AUTHORIZATION_WINDOW, AuthorizationChange, SessionUpdate};
 pub use session::{AccountingSession, EndCause, SessionStage, SessionTerms, Traffic};
 
 use crate::{apply::RecordBatch, limits::MAX_UNSENT_STOPS, state::State};
@@ -36,8 +36,8 @@ pub(crate) struct Sessions {
     accepted: BTreeMap<SaId, AccountingSession>,
     /// The groups and NAS addresses for which Accounting-On is no longer due.
     announced: BTreeSet<(String, IpAddr)>,
-    /// Recent orders: until when each is remembered, and whether it found a session.
-    orders: BTreeMap<[u8; 16], (UnixMillis, bool)>,
+    /// Recent Disconnect and CoA requests: until when each is remembered, and whether it found a session.
+    authorization_changes: BTreeMap<[u8; 16], (UnixMillis, bool)>,
     /// Counts changes of stages and terms.
     changes: u64,
     /// Stops for which there was no room.

@@ -101,16 +101,16 @@ fn an_invitation_outlasts_a_sign_out_but_not_a_revocation() {
         new.inviters.insert("alice".into());
         add(new, Some(1))
     };
-    let order = |order| Command::ChangeConsole(Box::new(order));
+    let change = |change| Command::ChangeConsole(Box::new(change));
     apply(&mut state, add(session(1, Person, "alice"), None));
     apply(&mut state, add(session(2, Person, "carol"), None));
     apply(&mut state, invite(3));
     assert!(has(&state, 1));
-    apply(&mut state, order(ConsoleSessionCommand::End(digest(1))));
+    apply(&mut state, change(ConsoleSessionCommand::End(digest(1))));
     assert_eq!([1, 2, 3].map(|id| has(&state, id)), [false, true, true]);
     apply(
         &mut state,
-        order(ConsoleSessionCommand::Revoke("alice".into())),
+        change(ConsoleSessionCommand::Revoke("alice".into())),
     );
     // This call was admitted before the revocation.
     assert_eq!(apply(&mut state, invite(4)), ENDED);

@@ -210,7 +210,7 @@ fn members() -> Vec<Command> {
 fn administration() -> Vec<Command> {
     vec![
         sessions::update(2, crate::SessionUpdate::Accounted),
-        sessions::order(1, Some(60)),
+        sessions::authorize(1, Some(60)),
         Command::ReportSilentServers {
             member: "a".into(),
             incarnation: 1,
@@ -404,7 +404,7 @@ fn each_command_is_in_a_history() {
         Command::RefundLogin { .. } => 43,
         Command::AdvanceHalfOpen { .. } => 42,
         Command::UpdateSessions { .. } => 35,
-        Command::OrderSessions(_) => 36,
+        Command::AuthorizeSessions(_) => 36,
         Command::ReportSilentServers { .. } => 37,
         Command::ReportAddresses { .. } => 38,
         Command::DeclareLeaseTerms { .. } => 39,

@@ -59,7 +59,7 @@ fn cluster() -> State {
     state
 }
 
-fn order(from: (GatewayId, u32), to: (GatewayId, u32), revision: u64) -> Command {
+fn movement(from: (GatewayId, u32), to: (GatewayId, u32), revision: u64) -> Command {
     let moved = MovedSa {
         revision,
         traffic: Some(Traffic {
@@ -77,7 +77,7 @@ fn order(from: (GatewayId, u32), to: (GatewayId, u32), revision: u64) -> Command
 }
 
 pub(super) fn to_sibling() -> Command {
-    order((GW, 1), (SIBLING, 1), 2)
+    movement((GW, 1), (SIBLING, 1), 2)
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn no_two_services_of_an_sa_have_the_same_ivs() {
     take(&mut state, SIBLING);
     assert!(is_new(&state));
     take(&mut state, GW);
-    apply(&mut state, order((SIBLING, 2), (GW, 2), 3));
+    apply(&mut state, movement((SIBLING, 2), (GW, 2), 3));
     assert!(is_new(&state));
 }
 
@@ -139,12 +139,12 @@ fn a_refused_move_changes_nothing() {
         refusal
     };
     let state = &mut cluster();
-    assert!(refused(state, order((GW, 2), (SIBLING, 1), 2)).is_loss());
+    assert!(refused(state, movement((GW, 2), (SIBLING, 1), 2)).is_loss());
     for to in [(SIBLING, 2), (STRANGER, 1), (GW, 1)] {
-        let refusal = refused(state, order((GW, 1), to, 2));
+        let refusal = refused(state, movement((GW, 1), to, 2));
         assert_eq!(refusal, Refusal::NoSibling(to.0));
     }
-    let stale = order((GW, 1), (SIBLING, 1), 1);
+    let stale = movement((GW, 1), (SIBLING, 1), 1);
     assert_eq!(refused(state, stale), Refusal::CannotMove(SA));
     let half_of_the_space = Command::ExtendReservations {
         gateway: GW,

@@ -35,10 +35,10 @@ pub(super) fn commands() -> [Command; 2] {
     ]
 }
 
-/// Applies an order, and checks that a refusal leaves nothing behind.
-fn order(state: &mut State, at: u64, user: &str, order: PeopleCommand) -> Ordered {
+/// Applies a change, and checks that a refusal leaves nothing behind.
+fn change(state: &mut State, at: u64, user: &str, change: PeopleCommand) -> Ordered {
     let before = state.body.people.clone();
-    let command = Command::ChangePeople(user.into(), Box::new(order));
+    let command = Command::ChangePeople(user.into(), Box::new(change));
     match apply_at(state, at, command) {
         Outcome::Applied => Ok(()),
         Outcome::Refused(Refusal::SignIn(why)) => {
@@ -50,7 +50,7 @@ fn order(state: &mut State, at: u64, user: &str, order: PeopleCommand) -> Ordere
 }
 
 fn alice(state: &mut State, at: u64, wanted: PeopleCommand) -> Ordered {
-    order(state, at, "alice", wanted)
+    change(state, at, "alice", wanted)
 }
 
 fn secret(byte: u8) -> Secret {
@@ -183,7 +183,7 @@ fn has_session(state: &State, session: u8) -> bool {
 
 fn restriction(state: &State, at: u64) -> Option<Restriction> {
     state
-        .standing(&state.principal_of_user("alice"), &[], UnixMillis(at))
+        .access_limits(&state.principal_of_user("alice"), &[], UnixMillis(at))
         .restriction
 }
 
@@ -193,8 +193,8 @@ fn an_invitation_works_once_and_only_in_time() {
     let right = || accept(INVITATION, 1);
     assert_eq!(alice(&mut state.clone(), LINKS_END, right()), Err(Spent));
     assert_eq!(alice(state, 0, accept(7, 1)), Err(Spent));
-    assert_eq!(order(state, 0, "bob", right()), Err(Spent));
-    assert_eq!(order(state, 0, "bob", invite()), Err(Barred));
+    assert_eq!(change(state, 0, "bob", right()), Err(Spent));
+    assert_eq!(change(state, 0, "bob", invite()), Err(Barred));
     assert_eq!(alice(state, 0, right()), Ok(()));
     assert_eq!(alice(state, 0, right()), Err(Spent));
 }
@@ -315,8 +315,8 @@ fn a_lost_device_takes_the_other_sessions_and_the_link_with_it() {
     alice(state, 0, add(SESSION, "a")).unwrap();
     alice(state, 0, link()).unwrap();
     alice(state, 0, code(1)).unwrap();
-    order(state, 0, "bob", by_provider("b", 2)).unwrap();
-    let foreign = order(state, 0, "bob", remove("a", Some(2)));
+    change(state, 0, "bob", by_provider("b", 2)).unwrap();
+    let foreign = change(state, 0, "bob", remove("a", Some(2)));
     assert_eq!(foreign, Err(UnknownDevice));
     assert_eq!(alice(state, 0, remove("a", Some(2))), Err(Spent));
     assert_eq!(alice(state, 0, remove("a", Some(1))), Ok(()));
@@ -347,26 +347,26 @@ fn a_disabled_user_gains_nothing_and_a_removed_one_leaves_nothing() {
 fn the_subject_is_the_identity() {
     let state = &mut signed_in();
     assert_eq!(alice(state, 0, by_provider("b", 1)), Err(NameTaken));
-    assert_eq!(order(state, 0, "bob", by_provider("b", 1)), Ok(()));
+    assert_eq!(change(state, 0, "bob", by_provider("b", 1)), Ok(()));
     assert_eq!(state.user("bob").unwrap().groups, ["staff"]);
     // The policy does not have the provider.
     assert_eq!(state.fresh_until("bob"), None);
-    assert_eq!(order(state, 0, "bob", by_provider("b", 1)), Err(Spent));
-    assert_eq!(order(state, 0, "bob", by_provider("c", 2)), Err(NameTaken));
-    assert_eq!(order(state, 0, "bob", invite()), Err(NameTaken));
-    let late = order(state, LINKS_END, "bob", by_provider("b", 2));
+    assert_eq!(change(state, 0, "bob", by_provider("b", 1)), Err(Spent));
+    assert_eq!(change(state, 0, "bob", by_provider("c", 2)), Err(NameTaken));
+    assert_eq!(change(state, 0, "bob", invite()), Err(NameTaken));
+    let late = change(state, LINKS_END, "bob", by_provider("b", 2));
     assert_eq!(late, Err(Spent));
 }
 
 #[test]
 fn a_removed_person_does_not_return_under_another_name() {
     let state = &mut invited();
-    order(state, 0, "bob", by_provider("b", 1)).unwrap();
+    change(state, 0, "bob", by_provider("b", 1)).unwrap();
     set_user(state, "bob", None);
-    assert_eq!(order(state, 0, "bob", by_provider("b", 2)), Err(Barred));
-    assert_eq!(order(state, 0, "rob", by_provider("b", 2)), Err(NameTaken));
+    assert_eq!(change(state, 0, "bob", by_provider("b", 2)), Err(Barred));
+    assert_eq!(change(state, 0, "rob", by_provider("b", 2)), Err(NameTaken));
     apply(state, Command::LiftBar("bob".into()));
-    assert_eq!(order(state, 0, "rob", by_provider("b", 2)), Ok(()));
+    assert_eq!(change(state, 0, "rob", by_provider("b", 2)), Ok(()));
 }
 
 #[test]
@@ -403,15 +403,15 @@ fn a_person_is_shut_out_some_time_after_the_last_sign_in_and_until_the_next() {
 #[test]
 fn a_person_who_is_no_longer_admitted_loses_groups_and_logins_at_once() {
     let state = &mut invited();
-    order(state, 0, "bob", by_provider("b", 1)).unwrap();
+    change(state, 0, "bob", by_provider("b", 1)).unwrap();
     let version = state.users_version();
     let cursor = state.access_changes();
-    order(state, 0, "bob", PeopleCommand::ShutOut(None)).unwrap();
+    change(state, 0, "bob", PeopleCommand::ShutOut(None)).unwrap();
     assert!(state.is_barred("bob") && state.users_version() != version);
     assert!(state.user_entry("bob").unwrap().groups.is_empty());
     // No other user's rights are looked at.
     assert!(state.access_changed_since(cursor).unwrap().eq(["bob"]));
-    order(state, 0, "bob", by_provider("b", 2)).unwrap();
+    change(state, 0, "bob", by_provider("b", 2)).unwrap();
     assert!(!state.is_barred("bob"));
 }
 

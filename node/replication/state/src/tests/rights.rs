@@ -113,8 +113,8 @@ fn a_bar_holds_for_namesakes_and_a_volume_does_not() {
         state.principal_of_user("boss").counted_as()
     );
     apply(&mut state, Command::SuspendUser("boss".into()));
-    let standing = state.standing(&namesake, &[], UnixMillis(0));
-    assert_eq!(standing.restriction, Some(Restriction::Barred));
+    let limits = state.access_limits(&namesake, &[], UnixMillis(0));
+    assert_eq!(limits.restriction, Some(Restriction::Barred));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    AccountingSession, AuthorizationChange, EndCause, MAX_UNSENT_STOPS, ORDER_WINDOW, Refusal,
-    SessionStage, SessionTerms, SessionUpdate, Traffic,
+    AUTHORIZATION_WINDOW, AccountingSession, AuthorizationChange, EndCause, MAX_UNSENT_STOPS,
+    Refusal, SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 use evergate_ike::{
     policy::{GatewayConfig, RadiusGroup},
@@ -89,8 +89,8 @@ fn bytes(bytes_in: u64) -> SessionUpdate {
     })
 }
 
-pub(super) fn order(id: u8, seconds_left: Option<u64>) -> Command {
-    Command::OrderSessions(AuthorizationChange {
+pub(super) fn authorize(id: u8, seconds_left: Option<u64>) -> Command {
+    Command::AuthorizeSessions(AuthorizationChange {
         id: [id; 16],
         sessions: vec![KEY],
         terms: seconds_left.map(|seconds| SessionTerms {
@@ -185,18 +185,18 @@ fn only_what_radius_knows_of_has_a_session() {
 fn an_order_is_carried_out_once() {
     let mut state = logged_in(true);
     for at in [2000, 9000] {
-        apply_at(&mut state, at, order(1, Some(10)));
+        apply_at(&mut state, at, authorize(1, Some(10)));
         assert_eq!(session(&state).expires_at, Some(UnixMillis(12_000)));
     }
-    apply(&mut state, order(2, None));
+    apply(&mut state, authorize(2, None));
     write(&mut state, 9000, vec![closed(1, 3)]);
     let ended = SessionStage::Ended(EndCause::AdminReset, UnixMillis(9000));
     assert_eq!(session(&state).stage, ended);
-    apply(&mut state, order(3, None));
-    let results = |state: &State| [2, 3, 4].map(|id| state.order_result(&[id; 16]));
+    apply(&mut state, authorize(3, None));
+    let results = |state: &State| [2, 3, 4].map(|id| state.authorization_result(&[id; 16]));
     assert_eq!(results(&state), [Some(true), Some(false), None]);
-    let later = UnixMillis(9001) + 2 * ORDER_WINDOW;
-    apply_at(&mut state, later.0, order(4, None));
+    let later = UnixMillis(9001) + 2 * AUTHORIZATION_WINDOW;
+    apply_at(&mut state, later.0, authorize(4, None));
     assert_eq!(results(&state), [None, None, Some(false)]);
 }
 

@@ -41,12 +41,12 @@ pub(super) fn upgraded() -> State {
     state
 }
 
-fn order(order: RecordCommand) -> Command {
-    Command::ChangeRecords(Box::new(order))
+fn change(change: RecordCommand) -> Command {
+    Command::ChangeRecords(Box::new(change))
 }
 
 pub(super) fn expire(name: &str, at: Option<u64>) -> Command {
-    order(RecordCommand::SetExpiry {
+    change(RecordCommand::SetExpiry {
         name: name.into(),
         at: at.map(UnixMillis),
         entry: None,
@@ -98,7 +98,7 @@ fn a_report_counts_once_and_only_in_its_month() {
     let alice = &state.principal_of_user("alice");
     let mut report = |at, number, bytes| {
         let version = state.access_changes();
-        let command = order(RecordCommand::AddVolumes {
+        let command = change(RecordCommand::AddVolumes {
             gateway: GW,
             epoch: 1,
             number,
@@ -126,7 +126,7 @@ fn a_report_counts_once_and_only_in_its_month() {
 fn a_wrong_date_costs_no_volume_of_the_real_month() {
     const NOW: u64 = 1000 * DAY;
     let report = |number, bytes| {
-        order(RecordCommand::AddVolumes {
+        change(RecordCommand::AddVolumes {
             gateway: GW,
             epoch: 1,
             number,
@@ -233,7 +233,7 @@ fn a_change_wakes_only_the_topics_that_include_it() {
     for (command, expected) in [
         (reservations, &[Entries][..]),
         (Command::Terminate(Vec::new()), &[Sas, Entries]),
-        (order(volumes), &[People, Sas, Entries]),
+        (change(volumes), &[People, Sas, Entries]),
         (calendar::set_offset(5, DAY), &Topic::ALL),
         (Command::nothing(), &Topic::ALL),
     ] {

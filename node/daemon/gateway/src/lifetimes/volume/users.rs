@@ -104,14 +104,14 @@ impl VolumeReporter {
         let due = self.take_due(now, |bucket| log.read(|s| s.volume_of(bucket, now)));
         for some in due.chunks(AT_ONCE) {
             self.reports += 1;
-            let order = RecordCommand::AddVolumes {
+            let change = RecordCommand::AddVolumes {
                 gateway: service.gateway,
                 epoch: service.epoch,
                 number: self.reports,
                 volumes: some.to_vec(),
             };
             if !service
-                .report(Command::ChangeRecords(Box::new(order)))
+                .report(Command::ChangeRecords(Box::new(change)))
                 .await
             {
                 break;

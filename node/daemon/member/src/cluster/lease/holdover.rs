@@ -85,12 +85,12 @@ impl Holdovers {
             has_given_way: false,
         });
         let verdict = surveys.verdict(service.gateway, gateway.role());
-        let standing = HoldoverFacts {
+        let facts = HoldoverFacts {
             lease,
             promised,
             verdict,
         };
-        gateway.decide(now, standing, || {
+        gateway.decide(now, facts, || {
             let policy = service.parts.policy.load();
             let is_announced = !policy.is_forwarded(service.gateway);
             let config = policy.gateway(service.gateway).filter(|_| is_announced)?;
@@ -164,10 +164,10 @@ impl GatewayHoldover {
     fn decide(
         &mut self,
         now: BootTime,
-        standing: HoldoverFacts,
+        facts: HoldoverFacts,
         start: impl FnOnce() -> Option<BoxFuture<'static, Conflict>>,
     ) {
-        self.permission = self.rules.permission(now, standing, || {
+        self.permission = self.rules.permission(now, facts, || {
             self.watch = start();
             self.conflict = None;
             self.is_unwatchable = self.watch.is_none();

@@ -48,7 +48,7 @@ pub struct RecentEdges {
     prune_at: AtomicUsize,
     /// Whether the member is standalone, and so has nobody to stream to.
     is_alone: bool,
-    /// The way to the topic, once it runs. The topic ends with the last strong sender of orders.
+    /// The way to the topic, once it runs. The topic ends with the last strong sender of commands.
     topic: OnceLock<(Sender<Changes>, mpsc::WeakUnboundedSender<WorkerCommand>)>,
 }
 
@@ -121,7 +121,7 @@ pub(super) struct Edges {
 }
 
 impl Edges {
-    /// Creates the topic, whose thread takes these orders.
+    /// Creates the topic, whose thread takes these commands.
     pub(super) fn new(
         recent: Arc<RecentEdges>,
         commands: &mpsc::UnboundedSender<WorkerCommand>,

@@ -96,7 +96,7 @@ impl State {
 
     /// The limits on the access of a principal with these groups. Only a user who has signed in at
     /// the portal needs a sign-in. A bar or an expiry holds for namesakes of every source.
-    pub fn standing(
+    pub fn access_limits(
         &self,
         who: &Principal,
         groups: &[String],
@@ -163,19 +163,19 @@ impl State {
             Some(login) => &login.grant.groups[..],
             None => self.groups_of(&principal),
         };
-        let mut standing = self.standing(&principal, groups, now);
+        let mut limits = self.access_limits(&principal, groups, now);
         let device = login.and_then(|login| login.enrolled_device());
         if device.is_some_and(|d| self.device_owner(d).as_ref() != Some(&principal.name)) {
-            standing.restriction = Some(Restriction::Barred);
+            limits.restriction = Some(Restriction::Barred);
         }
         let attributes = PeerAttributes {
             principal,
             groups: groups.to_vec(),
-            restriction: standing.restriction,
+            restriction: limits.restriction,
             connection: connection.name.clone(),
             leased_dns: self.dns_from_dhcp(record.peer_vips()).unwrap_or_default(),
         };
-        let AccessLimits { until, quota, .. } = standing;
+        let AccessLimits { until, quota, .. } = limits;
         Some(PeerAccess {
             attributes,
             until,
