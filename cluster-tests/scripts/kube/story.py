@@ -142,7 +142,7 @@ def member_spis(release):
     for sa in release.ctl(release.owner(), "sas", "--connection=branch"):
         spis += [sa["id"], sa["remote_spi"]]
         spis += [child[key] for child in sa["children"] for key in ("spi_in", "spi_out")]
-    return {int(spi, 16) for spi in spis}
+    return {int(spi) for spi in spis}
 
 
 def first_tunnel(release):

@@ -39,7 +39,7 @@ fn a_tunnel_that_we_keep_up_returns() -> Result<()> {
     until(secs(30), "the connection is not called up", || {
         Ok(ctl(&member, "connections")?
             .to_string()
-            .contains("unresponsive"))
+            .contains("TUNNEL_STATE_UNRESPONSIVE"))
     })?;
     carries()?;
     lab.passed();
