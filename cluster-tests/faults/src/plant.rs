@@ -398,11 +398,11 @@ impl FenceHost for HastyFencer {
     }
 
     fn fence(&mut self) -> Result<(), FencerError> {
-        self.1 = self.0.tell();
+        self.1 = self.0.notify_members();
         self.0.fence()
     }
 
-    fn tell(&mut self) -> usize {
+    fn notify_members(&mut self) -> usize {
         self.1
     }
 }

@@ -173,7 +173,7 @@ impl FenceHost for SimulatedFenceHost {
         Ok(())
     }
 
-    fn tell(&mut self) -> usize {
+    fn notify_members(&mut self) -> usize {
         self.delay(FencerFault::Late);
         let told = self.send();
         if self.fault == FencerFault::Replayed {

@@ -21,7 +21,7 @@ use std::{
 const PIECE: usize = 256;
 
 /// Those who share a rate, and that rate in bytes per second.
-type PartyKey = (Bucket, u64);
+type RateKey = (Bucket, u64);
 
 /// The rights of the SAs to which access rules apply.
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct Tracker {
     by_user: BTreeSet<(String, SaId)>,
     /// The SAs of `peers` by the time at which their rights may change without a commit.
     by_time: BTreeSet<(UnixMillis, SaId)>,
-    parties: BTreeMap<PartyKey, Party>,
+    shared_rates: BTreeMap<RateKey, SharedRate>,
     /// The SAs that must be read again.
     due: BTreeSet<SaId>,
 }
@@ -51,12 +51,12 @@ struct Peer {
     spis: ShortList<u32>,
     user: String,
     until: Option<UnixMillis>,
-    party: Option<PartyKey>,
+    shared_rate: Option<RateKey>,
     rights: Arc<Rights>,
 }
 
 /// The SAs that share a rate.
-struct Party {
+struct SharedRate {
     /// Has this member's part of the rate.
     policer: Arc<Policer>,
     sas: BTreeMap<GatewayId, BTreeSet<SaId>>,
@@ -66,15 +66,15 @@ struct Party {
 struct Facts {
     gateway: GatewayId,
     spis: ShortList<u32>,
-    ruling: Ruling,
+    decision: AccessDecision,
 }
 
-enum Ruling {
+enum AccessDecision {
     /// The connection has no access rules, or the SA has no Child SA.
     Unruled,
     /// The client's connection is gone. The SA ends soon, or gets another.
     Orphaned,
-    Ruled(PeerAttributes, Option<UnixMillis>, Option<PartyKey>),
+    Ruled(PeerAttributes, Option<UnixMillis>, Option<RateKey>),
 }
 
 impl Facts {
@@ -83,22 +83,22 @@ impl Facts {
             !record.peer_vips().is_empty()
                 && state.policy().connection(&record.connection).is_none()
         };
-        let ruling = match state.access_of(record, now) {
-            _ if record.children().is_empty() => Ruling::Unruled,
-            None if is_orphaned() => Ruling::Orphaned,
-            None => Ruling::Unruled,
+        let decision = match state.access_of(record, now) {
+            _ if record.children().is_empty() => AccessDecision::Unruled,
+            None if is_orphaned() => AccessDecision::Orphaned,
+            None => AccessDecision::Unruled,
             Some(access) => {
                 let principal = &access.attributes.principal;
-                let party = access
+                let shared_rate = access
                     .quota
                     .and_then(|q| Some((q.bucket(principal), q.rate? / 8)));
-                Ruling::Ruled(access.attributes, access.until, party)
+                AccessDecision::Ruled(access.attributes, access.until, shared_rate)
             }
         };
         Self {
             gateway: record.gateway,
             spis: record.children().iter().map(|c| c.spi_in).collect(),
-            ruling,
+            decision,
         }
     }
 }
@@ -193,8 +193,8 @@ impl Tracker {
         };
         if !owners().eq(self.owners.iter().map(|(id, member)| (*id, member))) {
             self.owners = owners().map(|(id, member)| (id, member.clone())).collect();
-            for (key, party) in &mut self.parties {
-                party.divide(key.1, &self.owners, &mut self.due);
+            for (key, shared_rate) in &mut self.shared_rates {
+                shared_rate.divide(key.1, &self.owners, &mut self.due);
             }
         }
     }
@@ -235,7 +235,7 @@ impl Tracker {
             if !is_same && (self.has_rules || before.is_some() || now.is_some()) {
                 changes.extend(spis.iter().map(|spi_in| (*spi_in, rights.cloned())));
             }
-            let place = |peer: &Peer| (peer.party.clone(), peer.gateway);
+            let place = |peer: &Peer| (peer.shared_rate.clone(), peer.gateway);
             if let Some((Some(key), gateway)) = before.as_ref().map(place)
                 && before.as_ref().map(place) != now.as_ref().map(place)
             {
@@ -257,25 +257,29 @@ impl Tracker {
         before: Option<&Peer>,
         is_installed: impl Fn() -> bool,
     ) -> Option<Peer> {
-        let (attributes, until, party) = match facts.ruling {
-            Ruling::Ruled(attributes, until, party) => (attributes, until, party),
-            Ruling::Orphaned if before.is_some() || !is_installed() => {
+        let (attributes, until, shared_rate) = match facts.decision {
+            AccessDecision::Ruled(attributes, until, shared_rate) => {
+                (attributes, until, shared_rate)
+            }
+            AccessDecision::Orphaned if before.is_some() || !is_installed() => {
                 return Some(Peer {
                     gateway: facts.gateway,
                     spis: facts.spis,
                     user: String::new(),
                     until: None,
-                    party: None,
+                    shared_rate: None,
                     rights: before.map(|b| Arc::clone(&b.rights)).unwrap_or_default(),
                 });
             }
-            Ruling::Orphaned | Ruling::Unruled => return None,
+            AccessDecision::Orphaned | AccessDecision::Unruled => return None,
         };
         let user = attributes.principal.namesake();
         self.by_user.insert((user.clone(), id));
         self.by_time.extend(until.map(|at| (at, id)));
         let rights = Rights {
-            policer: party.as_ref().map(|key| self.join(key, facts.gateway, id)),
+            policer: shared_rate
+                .as_ref()
+                .map(|key| self.join(key, facts.gateway, id)),
             ..self.compiler.rights(&attributes)
         };
         let same = before
@@ -286,36 +290,39 @@ impl Tracker {
             spis: facts.spis,
             user,
             until,
-            party,
+            shared_rate,
             rights: same.cloned().unwrap_or_else(|| Arc::new(rights)),
         })
     }
 
-    fn join(&mut self, key: &PartyKey, gateway: GatewayId, id: SaId) -> Arc<Policer> {
-        let party = self.parties.entry(key.clone()).or_insert_with(|| Party {
-            policer: Arc::new(Policer::new(key.1)),
-            sas: BTreeMap::new(),
-        });
-        party.sas.entry(gateway).or_default().insert(id);
-        party.divide(key.1, &self.owners, &mut self.due);
-        Arc::clone(&party.policer)
+    fn join(&mut self, key: &RateKey, gateway: GatewayId, id: SaId) -> Arc<Policer> {
+        let shared_rate = self
+            .shared_rates
+            .entry(key.clone())
+            .or_insert_with(|| SharedRate {
+                policer: Arc::new(Policer::new(key.1)),
+                sas: BTreeMap::new(),
+            });
+        shared_rate.sas.entry(gateway).or_default().insert(id);
+        shared_rate.divide(key.1, &self.owners, &mut self.due);
+        Arc::clone(&shared_rate.policer)
     }
 
-    fn leave(&mut self, key: &PartyKey, gateway: GatewayId, id: SaId) {
-        let Some(party) = self.parties.get_mut(key) else {
+    fn leave(&mut self, key: &RateKey, gateway: GatewayId, id: SaId) {
+        let Some(shared_rate) = self.shared_rates.get_mut(key) else {
             return;
         };
-        party.sas.get_mut(&gateway).map(|sas| sas.remove(&id));
-        party.sas.retain(|_, sas| !sas.is_empty());
-        party.divide(key.1, &self.owners, &mut self.due);
-        if party.sas.is_empty() {
-            self.parties.remove(key);
+        shared_rate.sas.get_mut(&gateway).map(|sas| sas.remove(&id));
+        shared_rate.sas.retain(|_, sas| !sas.is_empty());
+        shared_rate.divide(key.1, &self.owners, &mut self.due);
+        if shared_rate.sas.is_empty() {
+            self.shared_rates.remove(key);
         }
     }
 }
 
-impl Party {
-    /// Divides the rate among the members that serve the party. If the part changes, the party's
+impl SharedRate {
+    /// Divides the rate among the members that serve its SAs. If the part changes, those
     /// SAs are `due` for the new policer.
     fn divide(
         &mut self,

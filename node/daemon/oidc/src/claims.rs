@@ -16,7 +16,7 @@ const MAX_GROUP_NAME: usize = 253;
 /// The reason why claims do not show whether a person is admitted. The text follows the provider's
 /// name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Doubt {
+pub enum Undecided {
     /// The person has more groups than the provider puts into a token.
     #[error(
         "has left the groups out because they are too many, and must send only those that the VPN uses"
@@ -129,15 +129,15 @@ impl Claims {
     ///
     /// # Errors
     /// If the person is not admitted by these claims, but might be by one that is missing.
-    pub fn admission(&self, provider: &OidcProvider) -> Result<bool, Doubt> {
+    pub fn admission(&self, provider: &OidcProvider) -> Result<bool, Undecided> {
         let admission = &provider.admission;
         let has_address = self.text("email").is_some() && self.is_verified(provider).is_some();
         if self.is_admitted(provider) {
             Ok(true)
         } else if !admission.groups.is_empty() && self.omits_groups(provider) {
-            Err(Doubt::TooManyGroups)
+            Err(Undecided::TooManyGroups)
         } else if !admission.domains.is_empty() && !has_address {
-            Err(Doubt::NoVerification)
+            Err(Undecided::NoVerification)
         } else {
             Ok(false)
         }

@@ -21,7 +21,7 @@ mod token;
 mod transaction;
 mod transcript;
 
-pub use claims::{Claims, Doubt, Unnamed};
+pub use claims::{Claims, Undecided, Unnamed};
 pub use discovery::Providers;
 pub use failures::CHECKS_FAILING;
 pub use following::follow;

@@ -2,7 +2,7 @@
 //! 1.0 §12).
 
 use crate::{
-    Answer, Doubt, OidcError, Providers, Verified,
+    Answer, OidcError, Providers, Undecided, Verified,
     claims::Claims,
     discovery::Discovered,
     refused,
@@ -162,13 +162,16 @@ impl Question<'_> {
         let access = self.access;
         let uses_groups = !provider.admission.groups.is_empty() || !access.groups().is_empty();
         if claims.omits_groups(provider) && uses_groups {
-            return Err(refused(format!("the provider {}", Doubt::TooManyGroups)));
+            return Err(refused(format!(
+                "the provider {}",
+                Undecided::TooManyGroups
+            )));
         }
         Ok(match claims.admission(provider) {
             _ if !claims.describes_person(provider) => Verdict::Holds(None),
             Ok(true) => Verdict::Holds(Some(claims.groups(provider, access))),
             Ok(false) => Verdict::NotAdmitted,
-            Err(doubt) => Verdict::Ended(format!("the provider {doubt}")),
+            Err(why) => Verdict::Ended(format!("the provider {why}")),
         })
     }
 }

@@ -53,7 +53,7 @@ pub struct Verified {
     /// The groups, as many and as long as a user's entry takes.
     pub groups: Vec<String>,
     /// Whether the provider's settings admit the person to the portal.
-    pub is_admitted: Result<bool, crate::Doubt>,
+    pub is_admitted: Result<bool, crate::Undecided>,
     /// The nonce, which the caller must use up, and its expiry time on the cluster's clock.
     pub nonce: (TokenDigest, UnixMillis),
     /// What is needed to follow the sign-in.
@@ -61,7 +61,7 @@ pub struct Verified {
     /// The claims by their sources.
     pub answers: Vec<Answer>,
     /// In a test: the failure of UserInfo that would have ended a real sign-in.
-    pub obstacle: Option<OidcError>,
+    pub userinfo_failure: Option<OidcError>,
 }
 
 impl Providers {
@@ -144,12 +144,12 @@ impl Providers {
             Answer::of_userinfo("UserInfo", &more),
         ];
         // AD FS refuses every call of UserInfo once it has claims to put into the token.
-        let obstacle = more
+        let userinfo_failure = more
             .as_ref()
             .err()
             .filter(|_| !claims.suffice(provider))
             .cloned();
-        if let (Some(error), Purpose::Portal(_) | Purpose::Console) = (&obstacle, purpose) {
+        if let (Some(error), Purpose::Portal(_) | Purpose::Console) = (&userinfo_failure, purpose) {
             return Err(error.clone());
         }
         if let Ok(Some(more)) = more {
@@ -162,7 +162,7 @@ impl Providers {
         if claims.omits_groups(provider) {
             let provider = &provider.name;
             let subject = claims.text("sub").map(quoted);
-            let why = crate::Doubt::TooManyGroups;
+            let why = crate::Undecided::TooManyGroups;
             evergate_catalog::log!(ProviderOmitsGroups, provider, subject, "{provider} {why}");
         }
         Ok(Verified {
@@ -172,7 +172,7 @@ impl Providers {
                 id: claims.text("sub").unwrap_or_default().to_owned(),
             },
             answers,
-            obstacle,
+            userinfo_failure,
             name: claims.name(provider),
             groups: claims.groups(provider, access),
             is_admitted: claims.admission(provider),

@@ -86,7 +86,7 @@ pub async fn finish(
             .await;
         found.push(("refresh", refresh(provider, &person, verdict)));
     }
-    if let Some(error) = &person.obstacle {
+    if let Some(error) = &person.userinfo_failure {
         let why = format!("the ID token lacks a claim that decides, and {error}");
         found.insert(0, ("claims", Err(why)));
     }
@@ -121,7 +121,7 @@ fn admission(person: &Verified, is_barred: bool) -> Conclusion {
             "not admitted (see allow_groups, and allow_domains with trust_email and domain_claim)"
                 .into(),
         ),
-        Err(doubt) => Err(format!("not admitted: the provider {doubt}")),
+        Err(why) => Err(format!("not admitted: the provider {why}")),
     }
 }
 

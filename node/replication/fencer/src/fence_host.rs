@@ -163,7 +163,7 @@ impl FenceHost for LinuxFenceHost {
         closed.map_err(FencerError::from)
     }
 
-    fn tell(&mut self) -> usize {
+    fn notify_members(&mut self) -> usize {
         let mut untold = self.contacts.members.clone();
         for limit in ATTEMPTS_MS.map(Duration::from_millis) {
             let told = deliver(&self.proof, &untold, self.mark, limit);

@@ -26,7 +26,7 @@ pub trait FenceHost {
     fn fence(&mut self) -> Result<(), FencerError>;
 
     /// Sends the fence proof to the other members, and returns how many were reached.
-    fn tell(&mut self) -> usize;
+    fn notify_members(&mut self) -> usize;
 }
 
 /// Waits for the end of a member. The proof lets a successor use the addresses at once, so it is
@@ -39,7 +39,7 @@ pub fn fence_and_notify(fence_host: &mut dyn FenceHost) {
     match fence_host.fence() {
         Ok(()) => {
             let took_us = u64::try_from(died.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let told = fence_host.tell();
+            let told = fence_host.notify_members();
             log!(
                 Fenced,
                 told,
@@ -74,8 +74,8 @@ mod tests {
             self.fences.then_some(()).ok_or(FencerError::Unreadable)
         }
 
-        fn tell(&mut self) -> usize {
-            self.done.push("tell");
+        fn notify_members(&mut self) -> usize {
+            self.done.push("notify");
             0
         }
     }
@@ -92,7 +92,7 @@ mod tests {
             fence_and_notify(&mut fence_host);
             fence_host.done
         };
-        assert_eq!(done(Ending::Died, true), ["fence", "tell"]);
+        assert_eq!(done(Ending::Died, true), ["fence", "notify"]);
         assert_eq!(done(Ending::Died, false), ["fence"]);
         assert!(done(Ending::Left, true).is_empty());
     }

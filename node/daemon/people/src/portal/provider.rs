@@ -82,9 +82,9 @@ impl PortalApi {
         from: SocketAddr,
     ) -> Result<SignInResponse, AdminError> {
         let _slot = self.with_session.take()?;
-        let is_admitted = person.is_admitted.map_err(|doubt| {
+        let is_admitted = person.is_admitted.map_err(|why| {
             let provider = &person.provider;
-            AdminError::Denied(format!("{provider} {doubt}: ask your administrator"))
+            AdminError::Denied(format!("{provider} {why}: ask your administrator"))
         })?;
         if !is_admitted {
             let now = self.clock().now();

@@ -22,7 +22,7 @@ const DNS: u16 = 53;
 
 /// What the principals that share a list have in common.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Sharers {
+enum ListKey {
     /// They are of this source, have this part in it, and are restricted or not.
     Audience(Source, AudiencePart, bool),
     /// They have this connection, and these DNS servers from DHCP.
@@ -40,7 +40,7 @@ pub struct RuleCompiler {
     date: UnixMillis,
     /// The calendar time at which the next rule expires.
     next_expiry: Option<UnixMillis>,
-    lists: BTreeMap<Sharers, Option<Arc<RuleList>>>,
+    lists: BTreeMap<ListKey, Option<Arc<RuleList>>>,
     /// Each list once, also those of earlier policies: an unchanged list keeps its identity.
     known: BTreeSet<Arc<RuleList>>,
 }
@@ -87,8 +87,8 @@ impl RuleCompiler {
         // A part that no rule names gets no entry in `lists`, which would grow with the users.
         let audiences = parts
             .filter(|part| rules.naming(part).next().is_some())
-            .map(|part| Sharers::Audience(principal.source.clone(), part, is_restricted));
-        let own = Sharers::Connection(attributes.connection.clone(), attributes.leased_dns.clone());
+            .map(|part| ListKey::Audience(principal.source.clone(), part, is_restricted));
+        let own = ListKey::Connection(attributes.connection.clone(), attributes.leased_dns.clone());
         let all = Vec::from_iter(audiences.chain([own]));
         rights.lists = all.into_iter().filter_map(|s| self.list(s)).collect();
         rights
@@ -107,12 +107,12 @@ impl RuleCompiler {
     }
 
     /// A list, unless it is empty.
-    fn list(&mut self, sharers: Sharers) -> Option<Arc<RuleList>> {
-        if let Some(list) = self.lists.get(&sharers) {
+    fn list(&mut self, key: ListKey) -> Option<Arc<RuleList>> {
+        if let Some(list) = self.lists.get(&key) {
             return list.clone();
         }
-        let list = match &sharers {
-            Sharers::Audience(source, part, is_restricted) => {
+        let list = match &key {
+            ListKey::Audience(source, part, is_restricted) => {
                 let rules = self.policy.access.rules.naming(part);
                 Self::compile(rules.filter(|rule| {
                     let audience = &rule.audience;
@@ -125,7 +125,7 @@ impl RuleCompiler {
                         && !rule.has_expired(self.date)
                 }))
             }
-            Sharers::Connection(name, leased_dns) => {
+            ListKey::Connection(name, leased_dns) => {
                 let connection = self.policy.connection(name);
                 let open = connection.map(|c| self.essentials(c, leased_dns));
                 RuleList::new(&open.unwrap_or_default(), &[])
@@ -136,7 +136,7 @@ impl RuleCompiler {
             self.known.insert(Arc::clone(&list));
             list
         });
-        self.lists.insert(sharers, list.clone());
+        self.lists.insert(key, list.clone());
         list
     }
 
