@@ -204,7 +204,7 @@ impl Ecmp {
         Ok(sas.iter().filter_map(owner).collect())
     }
 
-    /// The packets of a kind (`esp`, `ike`, `protected` or `replies`) that these members have relayed
+    /// The packets of a kind (`esp`, `ike`, `protected`, `replies`) that these members have relayed
     /// to others since they started.
     pub fn relayed(&self, members: &[usize], kind: &str) -> Result<u64> {
         self.counted(members, &format!("/relaying/sent/{kind}"))
