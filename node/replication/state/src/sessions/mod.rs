@@ -36,7 +36,8 @@ pub(crate) struct Sessions {
     accepted: BTreeMap<SaId, AccountingSession>,
     /// The groups and NAS addresses for which Accounting-On is no longer due.
     announced: BTreeSet<(String, IpAddr)>,
-    /// Recent Disconnect and CoA requests: until when each is remembered, and whether it found a session.
+    /// Recent Disconnect and CoA requests: until when each is remembered, and whether it found a
+    /// session.
     authorization_changes: BTreeMap<[u8; 16], (UnixMillis, bool)>,
     /// Counts changes of stages and terms.
     changes: u64,
