@@ -476,16 +476,15 @@ impl<K: RouteBackend> RouteProtection<K> {
         self.apply_all()
     }
 
-    /// Releases an address. The kernel removes routes with that source, so they are added again
-    /// without it.
+    /// Releases an address. The kernel removes the routes with that source, and with the device's
+    /// last IPv4 address all its IPv4 routes, so they are added again.
     ///
     /// # Errors
     /// If the kernel rejects a change.
     pub fn release(&mut self, address: IpAddr) -> Result<(), HostError> {
         self.addresses.remove(&address);
         self.kernel.remove_address(address)?;
-        self.installed
-            .retain(|_, target| *target != RouteTarget::Tun(Some(address)));
+        self.installed = by_place(self.kernel.routes()?);
         self.apply_all()
     }
 }

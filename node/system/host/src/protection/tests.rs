@@ -77,9 +77,11 @@ impl RouteBackend for Fake {
     fn remove_address(&mut self, address: IpAddr) -> Result<(), HostError> {
         let mut inner = self.0.borrow_mut();
         inner.addresses.remove(&address);
-        inner
-            .routes
-            .retain(|_, t| *t != RouteTarget::Tun(Some(address)));
+        let is_last = address.is_ipv4() && !inner.addresses.iter().any(IpAddr::is_ipv4);
+        inner.routes.retain(|(prefix, _), target| match target {
+            RouteTarget::Tun(_) if is_last && prefix.addr().is_ipv4() => false,
+            other => *other != RouteTarget::Tun(Some(address)),
+        });
         Ok(())
     }
 
@@ -251,6 +253,7 @@ fn routes_follow_hints_and_addresses() {
     assert_eq!(fake.asked(), 0, "nothing changes");
     protection.release(source).unwrap();
     assert_eq!(first(&fake), "10.2.0.0/16");
+    assert!(fake.shown().contains(&"10.3.0.0/16".to_owned()));
     protection.assign(source).unwrap();
     protection.remove_hint(&peer, source).unwrap();
     protection
