@@ -1,8 +1,10 @@
 //! The placement of several gateways.
 
-use crate::harness::{G, Member, Result, Setup, Traffic, scenario, secs, until};
+use crate::harness::{G, Member, Result, Setup, Traffic, refused, scenario, secs, until};
 use anyhow::ensure;
-use evergate_proto::admin::{DrainMemberRequest, ListGatewaysRequest};
+use evergate_proto::admin::{
+    DeleteResourceRequest, DrainMemberRequest, ListGatewaysRequest, MoveGatewayRequest,
+};
 
 fn six_gateways() -> Setup {
     Setup {
@@ -79,6 +81,33 @@ fn gateways_spread_over_all_members_that_live() -> Result<()> {
         has_spread(&all)?;
         traffic.runs(50)?;
         cluster.keeps(&tunnel)
+    })
+}
+
+#[test]
+fn a_deleted_gateway_holds_up_no_drain_and_a_drained_member_gets_none() -> Result<()> {
+    scenario(six_gateways(), |cluster| {
+        cluster.start()?;
+        let [m1, m2, m3] = cluster.hosts();
+        has_spread(&[(m1, 2), (m2, 2), (m3, 2)])?;
+        let owner = cluster.owner("g6")?;
+        let request = DeleteResourceRequest {
+            kind: "gateways".into(),
+            name: "g6".into(),
+            options: None,
+        };
+        owner.call(async |api| api.delete_resource(request).await)?;
+        drain(owner, owner, false)?;
+        ensure!(owner.view_of(owner)?.gateways == 0);
+
+        let request = MoveGatewayRequest {
+            gateway: G.into(),
+            member: owner.name(),
+        };
+        refused(
+            owner.call(async |api| api.move_gateway(request).await),
+            "is drained",
+        )
     })
 }
 

@@ -6065,7 +6065,7 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND if there
-        /// is no such gateway or member; FAILED_PRECONDITION if the member is not running.
+        /// is no such gateway or member; FAILED_PRECONDITION if the member is drained or not running.
         pub async fn move_gateway(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveGatewayRequest>,
@@ -8135,7 +8135,7 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND if there
-        /// is no such gateway or member; FAILED_PRECONDITION if the member is not running.
+        /// is no such gateway or member; FAILED_PRECONDITION if the member is drained or not running.
         async fn move_gateway(
             &self,
             request: tonic::Request<super::MoveGatewayRequest>,

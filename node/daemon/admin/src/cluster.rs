@@ -53,11 +53,8 @@ pub(super) async fn members(node: &MemberContext) -> ListMembersResponse {
 /// The members, as far as this member knows by itself.
 pub(super) fn members_here(node: &MemberContext) -> ListMembersResponse {
     let ike_sas = |state: &State, name: &str| {
-        let has = |g: &evergate_state::GatewayOwnership| {
-            g.owner.as_ref().is_some_and(|o| o.member == name)
-        };
-        let own = state.gateways().filter(|(_, g)| has(g));
-        own.map(|(id, _)| state.established(id)).sum()
+        let own = state.owned_by(name).into_iter();
+        own.map(|id| state.established(id)).sum()
     };
     let now = node.clock.now();
     let mut members: Vec<Member> = node.replica.read(|state| {
@@ -191,8 +188,13 @@ pub(super) async fn move_gateway(
     let gateway = gateway
         .ok_or_else(|| AdminError::NotFound(format!("there is no gateway {:?}", request.gateway)))?
         .id;
-    if node.replica.read(|s| s.member(&request.member).is_none()) {
-        return Err(no_member(&request.member));
+    let is_drained = |state: &State| Some(state.member(&request.member)?.draining);
+    let is_drained = node.replica.read(is_drained);
+    if is_drained.ok_or_else(|| no_member(&request.member))? {
+        return Err(AdminError::Refused(format!(
+            "member {:?} is drained, and would give the gateway away again: see `ctl drain --undo`",
+            request.member
+        )));
     }
     let there = |state: &State| {
         let has = state.gateway(gateway)?;
@@ -230,12 +232,7 @@ pub(super) async fn drain(
     if request.until_restart {
         return drain_until_restart(node, &request).await;
     }
-    let has = |state: &State| {
-        let own = |g: &evergate_state::GatewayOwnership| {
-            g.owner.as_ref().is_some_and(|o| o.member == request.member)
-        };
-        count(state.gateways().filter(|(_, g)| own(g)).count())
-    };
+    let has = |state: &State| count(state.gateways_of(&request.member));
     let before = node.replica.read(has);
     let command = Command::SetDraining {
         member: request.member.clone(),

@@ -8,7 +8,7 @@ use crate::{
     limits::{MAX_DISMISSED, MAX_INVITATIONS, MAX_NAME, MAX_WEIGHT},
     state::State,
 };
-use evergate_model::UnixMillis;
+use evergate_model::{GatewayId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -144,10 +144,20 @@ impl State {
         known.cloned().unwrap_or_default()
     }
 
-    /// Number of virtual gateways owned by any process of a member.
+    /// The virtual gateways of the policy that any process of a member owns. A deleted gateway
+    /// keeps its last owner in the state, and is not among them.
+    pub fn owned_by(&self, name: &str) -> Vec<GatewayId> {
+        let mut all = self.policy().gateway_ids();
+        all.retain(|id| {
+            let owner = self.gateway(*id).and_then(|gateway| gateway.owner.as_ref());
+            owner.is_some_and(|owner| owner.member == name)
+        });
+        all
+    }
+
+    /// The number of [those](Self::owned_by).
     pub fn gateways_of(&self, name: &str) -> usize {
-        let owners = self.gateways().filter_map(|(_, g)| g.owner.as_ref());
-        owners.filter(|o| o.member == name).count()
+        self.owned_by(name).len()
     }
 
     /// Validates a join token.

@@ -200,10 +200,7 @@ fn gateways_named(node: &MemberContext, names: &[String]) -> Result<Vec<GatewayI
 fn gateways_of(node: &MemberContext, member: &str) -> Result<Vec<GatewayId>, AdminError> {
     node.replica.read(|state| {
         state.member(member).ok_or_else(|| no_member(member))?;
-        let owned = state
-            .gateways()
-            .filter(|(_, g)| g.owner.iter().any(|o| o.member == member));
-        let owned: Vec<_> = owned.map(|(id, _)| id).collect();
+        let owned = state.owned_by(member);
         match owned.is_empty() {
             true => Err(AdminError::Refused(format!("{member} has no gateways"))),
             false => Ok(owned),

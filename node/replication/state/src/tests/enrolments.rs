@@ -153,13 +153,16 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
     assert!(at(&mut state, 2, placed(4)).is_err());
     at(&mut state, 2, placed(5)).unwrap();
     assert_eq!(state.placement("m1"), placement);
-    let assigned = Command::AssignGateway {
-        gateway: GatewayId(1),
-        member: "m1".into(),
-        incarnation: 5,
-        expected_epoch: 0,
-    };
-    at(&mut state, 3, assigned).unwrap();
+    // The empty policy has only the first of these gateways.
+    for gateway in [GatewayId(0), GatewayId(1)] {
+        let assigned = Command::AssignGateway {
+            gateway,
+            member: "m1".into(),
+            incarnation: 5,
+            expected_epoch: 0,
+        };
+        at(&mut state, 3, assigned).unwrap();
+    }
     let dismiss = |node| Command::Dismiss {
         member: "m1".into(),
         node,
@@ -168,7 +171,7 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
     assert_eq!(state.dismissed(77), Some("m1"));
     assert!(state.member("m1").is_none());
     assert_eq!(state.placement("m1"), MemberPlacement::default());
-    assert_eq!(state.gateways_of("m1"), 1, "nobody took it yet");
+    assert_eq!(state.owned_by("m1"), [GatewayId(0)], "nobody took it yet");
     let release = Command::ReleaseGateway {
         gateway: GatewayId(1),
         epoch: 1,
