@@ -106,6 +106,10 @@ impl Args {
                 .args(packages))?;
         }
         let below = target(self.target.as_deref().unwrap_or_default());
+        // The budget has the megabytes of x86-64.
+        if has_program && self.target.is_none() && cfg!(target_arch = "x86_64") {
+            run(script("sizes").arg(below.join("release")))?;
+        }
         Ok(below.join("release"))
     }
 }
