@@ -194,6 +194,8 @@ fn what_a_former_process_left_stays_until_protection_is_set() {
         .add_hint(&range("0.0.0.0", "255.255.255.255"), source)
         .unwrap();
     protection.protect_more(&[protect("10.2.0.0/16")]).unwrap();
+    // Without a second address, the kernel itself would flush the routes into the device.
+    protection.assign("10.1.0.2".parse().unwrap()).unwrap();
     protection.assign(source).unwrap();
     protection.release(source).unwrap();
     let both = [
