@@ -165,7 +165,8 @@ pub struct RouteProtection<K = TunnelDevice> {
     set: bool,
     /// Protection was removed permanently.
     open: bool,
-    /// A change failed, so the next change applies everything again.
+    /// The kernel's routes may differ from `installed`, so the next change lists and applies them
+    /// all again.
     incomplete: bool,
 }
 
@@ -204,12 +205,11 @@ impl RouteProtection {
         self.kernel.lacks_leak_filter.clone()
     }
 
-    /// Whether a change of the leak filter has failed, so that [`Self::restore`] is due.
+    /// Whether a change of the routes or of the leak filter has failed, so that [`Self::restore`]
+    /// is due.
     pub fn is_incomplete(&self) -> bool {
-        self.kernel
-            .leak_filter
-            .as_ref()
-            .is_some_and(LeakFilter::is_incomplete)
+        let leak_filter = self.kernel.leak_filter.as_ref();
+        self.incomplete || leak_filter.is_some_and(LeakFilter::is_incomplete)
     }
 
     /// Whether the leak filter is gone.
@@ -345,7 +345,10 @@ impl<K: RouteBackend> RouteProtection<K> {
 
     /// Brings all routes in line with policy and hints.
     fn apply_all(&mut self) -> Result<(), HostError> {
-        self.incomplete = false;
+        if self.incomplete {
+            self.installed = by_place(self.kernel.routes()?);
+            self.incomplete = false;
+        }
         let mut prefixes: BTreeSet<IpNet> = self.protected.iter().map(|(p, _)| p).collect();
         if self.set {
             prefixes.extend(self.installed.keys().map(|(prefix, _)| *prefix));
@@ -484,7 +487,7 @@ impl<K: RouteBackend> RouteProtection<K> {
     pub fn release(&mut self, address: IpAddr) -> Result<(), HostError> {
         self.addresses.remove(&address);
         self.kernel.remove_address(address)?;
-        self.installed = by_place(self.kernel.routes()?);
+        self.incomplete = true;
         self.apply_all()
     }
 }

@@ -163,6 +163,24 @@ fn own_packets_have_the_hinted_source() {
     });
 }
 
+/// Linux flushes a device's IPv4 routes with its last IPv4 address, and reports none of them.
+#[test]
+fn other_tunnels_outlive_the_last_virtual_address() {
+    privileged(|| {
+        let pair = Pair::new();
+        pair.connect(0x1000, Case::PLAIN);
+        let routes = || pair.a.host.ip_output("route show table 220");
+        let before = routes();
+        let address = "10.99.0.1".parse().unwrap();
+        pair.a.plane.assign_address(address).unwrap();
+        pair.a.plane.release_address(address).unwrap();
+        assert_eq!(routes(), before);
+        let a = pair.a.host.udp("10.1.0.1:0");
+        let b = pair.b.host.udp("10.2.0.1:0");
+        exchange(&a, &b, 10);
+    });
+}
+
 /// Returns the error reported for an undeliverable datagram with this time to live.
 fn said_of(from: &std::net::UdpSocket, to: &str, ttl: u32) -> Option<nix::errno::Errno> {
     use nix::sys::socket::{setsockopt, sockopt::Ipv4RecvErr};

@@ -12,6 +12,7 @@ struct Inner {
     asked: usize,
     addresses: BTreeSet<IpAddr>,
     refuses: bool,
+    refuses_listing: bool,
     /// Whether the rules are missing.
     ruleless: bool,
     down: bool,
@@ -87,6 +88,9 @@ impl RouteBackend for Fake {
 
     fn routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
         let inner = self.0.borrow();
+        if inner.refuses_listing {
+            return Err(refused("list routes", io::ErrorKind::OutOfMemory.into()));
+        }
         let route = |(&(prefix, metric), &target): (&(IpNet, u32), &RouteTarget)| KernelRoute {
             prefix,
             metric,
@@ -230,6 +234,20 @@ fn what_failed_is_tried_again_with_the_next_change() {
         "10.3.0.0/16 closed",
     ];
     assert_eq!(fake.shown(), all);
+}
+
+#[test]
+fn routes_that_went_with_an_address_return_after_a_failed_listing() {
+    let (mut protection, fake) = empty();
+    let address = "10.1.0.1".parse().unwrap();
+    protection.protect(&[protect("10.2.0.0/16")]).unwrap();
+    protection.assign(address).unwrap();
+    fake.0.borrow_mut().refuses_listing = true;
+    assert!(protection.release(address).is_err());
+    assert_eq!(fake.shown(), ["10.2.0.0/16 closed"]);
+    fake.0.borrow_mut().refuses_listing = false;
+    protection.protect_more(&[]).unwrap();
+    assert_eq!(fake.shown(), ["10.2.0.0/16", "10.2.0.0/16 closed"]);
 }
 
 #[test]
