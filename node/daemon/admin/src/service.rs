@@ -119,6 +119,12 @@ impl AdminService {
         })
     }
 
+    /// Runs an edit when no other edit runs at this member.
+    async fn in_turn<T>(&self, edit: impl Future<Output = T>) -> T {
+        let _turn = self.edits.lock().await;
+        edit.await
+    }
+
     /// Answers a call that may have changed the policy.
     async fn conclude_change(
         &self,
@@ -154,9 +160,8 @@ impl AdminService {
         let call = self.policy_call(&request)?;
         let change: ResourceChange = blocking(move || request.into_inner().into()).await?;
         let is_dry_run = change.is_dry_run();
-        let _turn = self.edits.lock().await;
-        self.conclude_change(call.edit(change).await?, is_dry_run)
-            .await
+        let done = self.in_turn(call.edit(change)).await?;
+        self.conclude_change(done, is_dry_run).await
     }
 
     async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
@@ -404,8 +409,7 @@ impl Admin for AdminService {
         let call = self.policy_call(&request)?;
         let request = request.into_inner();
         let is_dry_run = request.options.is_some_and(|options| options.dry_run);
-        let _turn = self.edits.lock().await;
-        let mut added = call.add_site(request).await?;
+        let mut added = self.in_turn(call.add_site(request)).await?;
         let applied = self.conclude_change(added.applied.take().unwrap_or_default(), is_dry_run);
         added.applied = Some(applied.await?.into_inner());
         Ok(Response::new(added))
@@ -415,8 +419,7 @@ impl Admin for AdminService {
         let call = self.policy_call(&request)?;
         let request = request.into_inner();
         let is_dry_run = request.options.is_some_and(|options| options.dry_run);
-        let _turn = self.edits.lock().await;
-        let done = call.remove_site(request).await?;
+        let done = self.in_turn(call.remove_site(request)).await?;
         self.conclude_change(done, is_dry_run).await
     }
 
