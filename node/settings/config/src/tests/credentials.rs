@@ -317,3 +317,24 @@ fn a_login_by_certificate_needs_a_ca_that_the_connection_names() {
         Some(2)
     );
 }
+
+#[test]
+fn what_locks_android_out_is_named() {
+    let dir = files();
+    let connection = |name: &str, auth: &str| {
+        format!(
+            "[connections.{name}]\npools = ['p']\nlocal.certs = ['chain.pem']\n\
+             remote = {{ auth = '{auth}', cacerts = ['root.pem'] }}\nchildren.c = {{}}\n"
+        )
+    };
+    let warnings = |connections: &str| {
+        let rest = "[pools.p]\naddrs = '10.9.0.0/24'\n[secrets.gw]\nfile = 'gw.key'\n";
+        warned(&read(dir.path(), &format!("{connections}{rest}")).unwrap()).join("\n")
+    };
+    let by_eap_tls = connection("a", "eap-tls");
+    let said = warnings(&by_eap_tls);
+    assert!(said.contains("has no EAP-TLS"), "{said}");
+    assert!(said.contains("with an RSA key"), "{said}");
+    let said = warnings(&(by_eap_tls + &connection("b", "pubkey")));
+    assert!(!said.contains("has no EAP-TLS"), "{said}");
+}
