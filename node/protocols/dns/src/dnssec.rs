@@ -3,6 +3,7 @@
 
 use crate::names::{self, Marked};
 use evergate_tasks::Task;
+use futures::future::BoxFuture;
 use hickory_resolver::{
     Resolver,
     config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts},
@@ -72,7 +73,11 @@ impl SecureQuery<'_> {
     ///
     /// # Errors
     /// Unless every record, and every alias on the way to it, is proven from a trust anchor.
-    pub async fn run(&self, mark: u32) -> Result<ProvenRecords, DnssecError> {
+    pub fn run(&self, mark: u32) -> BoxFuture<'_, Result<ProvenRecords, DnssecError>> {
+        Box::pin(self.look_up(mark))
+    }
+
+    async fn look_up(&self, mark: u32) -> Result<ProvenRecords, DnssecError> {
         let owner = Name::from_ascii(self.owner).map_err(unavailable)?;
         let kind = RecordType::from(self.kind);
         let mut options = ResolverOpts::default();

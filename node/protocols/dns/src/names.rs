@@ -49,7 +49,11 @@ const HEAD_START: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// If no address is found.
-pub async fn resolve(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
+pub fn resolve(name: &str, mark: u32) -> BoxFuture<'_, io::Result<Vec<IpAddr>>> {
+    resolve_by_either(name, mark).boxed()
+}
+
+async fn resolve_by_either(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
