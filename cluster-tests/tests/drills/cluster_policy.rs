@@ -45,25 +45,37 @@ fn shows(member: &Member, entry: [&str; 2], words: &str) -> Result<()> {
     })
 }
 
-/// All members add a pool at once, and none overwrites another's.
-fn concurrent_changes_all_count(trio: &Trio) -> Result<()> {
-    let create = |(n, member): (usize, &Member)| {
+/// Runs a command of `ctl` at all members at once, with the member's number in place of `#`.
+fn at_once(trio: &Trio, command: &str) -> Result<()> {
+    let mut script = String::new();
+    for (n, member) in trio.members.iter().enumerate() {
         let socket = member.dir().join("admin.sock");
-        let ctl = format!("{:?} ctl --socket {socket:?}", binary()?);
-        Ok(format!(
-            "{ctl} set pool p{n} --create addrs=10.99.{n}.0/24 &"
-        ))
-    };
-    let lines: Result<String> = trio.members.iter().enumerate().map(create).collect();
-    run(&["sh", "-c", &format!("{} wait", lines?)])?;
+        let command = command.replace('#', &n.to_string());
+        script += &format!("{:?} ctl --socket {socket:?} {command} &\n", binary()?);
+        script += "started=\"$started $!\"\n";
+    }
+    script += "for process in $started; do wait $process; done";
+    run(&["sh", "-ec", &script]).map(drop)
+}
+
+/// No change overwrites or refuses another one.
+fn concurrent_changes_all_count(trio: &Trio) -> Result<()> {
+    at_once(trio, "set pool p# --create addrs=10.99.#.0/24")?;
+    at_once(trio, "site add s# --remote-net 10.97.#.0/24")?;
     for n in 0..MEMBERS {
+        let first = &trio.members[0];
         shows(
-            &trio.members[0],
+            first,
             ["pool", &format!("p{n}")],
             &format!("10.99.{n}.0/24"),
         )?;
+        shows(
+            first,
+            ["connection", &format!("s{n}")],
+            &format!("10.97.{n}.0/24"),
+        )?;
     }
-    Ok(())
+    at_once(trio, "site remove s#")
 }
 
 fn wrong_changes_change_nothing(member: &Member) -> Result<()> {

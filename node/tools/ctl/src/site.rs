@@ -103,7 +103,7 @@ pub(super) async fn run(
     match command {
         SiteCommand::Add(wanted) => add(client, arguments, wanted).await,
         SiteCommand::Remove { name, dry_run } => {
-            let terms = terms(*dry_run, None);
+            let terms = terms(*dry_run);
             let request = RemoveSiteRequest {
                 name: name.clone(),
                 options: Some(terms.options()),
@@ -138,9 +138,8 @@ pub(super) async fn run(
     }
 }
 
-fn terms(dry_run: bool, expected_version: Option<u64>) -> ChangeArgs {
+fn terms(dry_run: bool) -> ChangeArgs {
     ChangeArgs {
-        expected_version,
         dry_run,
         ..ChangeArgs::default()
     }
@@ -189,32 +188,26 @@ async fn add(
         vendor: wanted.vendor.clone().unwrap_or_default(),
         options: Some(terms.options()),
     };
-    let dry = terms(true, None);
-    let site = client.add_site(timed(arguments, request(&dry))).await;
-    let site = site
+    let dry = terms(true);
+    let planned = client.add_site(timed(arguments, request(&dry))).await;
+    let planned = planned
         .map_err(|status| refusal(arguments, &status))?
         .into_inner();
-    let trial = site.applied.unwrap_or_default();
-    let settings = site.peer_settings.unwrap_or_default();
+    let trial = planned.applied.unwrap_or_default();
     if wanted.dry_run {
         return Ok(edited(arguments, &trial, &dry));
     }
     losses::refuse_any(&trial)?;
-    let mut warnings = Vec::new();
-    let text = with_key(&settings, &key).unwrap_or_else(|| {
-        warnings
-            .push("the key has special characters, so the settings have a placeholder".to_owned());
-        settings.text.clone()
-    });
+    let planned = planned.peer_settings.unwrap_or_default();
+    let planned = with_key(&planned, &key).unwrap_or(planned.text);
     // The file comes first, because nothing shows the key later.
     let file = wanted.out.as_deref().filter(|file| !is_stdout(file));
     if let Some(file) = file {
-        evergate_files::create(file, text.as_bytes(), Readers::Owner)
+        evergate_files::create(file, planned.as_bytes(), Readers::Owner)
             .map_err(|error| CtlError::file("create", file.display(), error))?;
     }
-    let real = request(&terms(false, Some(trial.version)));
-    let done = client
-        .add_site(timed(arguments, real))
+    let site = client
+        .add_site(timed(arguments, request(&terms(false))))
         .await
         .map_err(|status| {
             // After any other failure, the site may have been added.
@@ -227,12 +220,26 @@ async fn add(
                 drop(std::fs::remove_file(file));
             }
             refusal(arguments, &status)
-        })?;
-    let done = done.into_inner().applied.unwrap_or_default();
+        })?
+        .into_inner();
+    let settings = site.peer_settings.unwrap_or_default();
+    let mut warnings = Vec::new();
+    let text = with_key(&settings, &key).unwrap_or_else(|| {
+        warnings
+            .push("the key has special characters, so the settings have a placeholder".to_owned());
+        settings.text.clone()
+    });
+    // Another change may have come between the two calls.
+    if let Some(file) = file.filter(|_| text != planned) {
+        evergate_files::write(file, text.as_bytes(), Readers::Owner)
+            .map_err(|error| CtlError::file("update", file.display(), error))?;
+    }
+    let done = site.applied.unwrap_or_default();
     warnings.extend(done.warnings.iter().map(|line| without_place(line)));
     let mut remarks = format!(
-        "{}Added {:?}; `evergate ctl connections` shows its state. {}\n",
+        "{}{}Added {:?}; `evergate ctl connections` shows its state. {}\n",
         warned(&warnings),
+        losses::text(&done, false),
         wanted.name,
         site.advice
     );

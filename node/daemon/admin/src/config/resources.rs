@@ -22,7 +22,7 @@ use tonic::Code;
 evergate_catalog::limits! {
     /// Attempts to change a resource while other members commit other changes of the policy. Each
     /// attempt that fails lets another change succeed.
-    const MAX_EDIT_ATTEMPTS: usize = 8;
+    const MAX_EDIT_ATTEMPTS: usize = 32;
 }
 
 fn table_of(kind: &str) -> Result<PolicyTable, AdminError> {
@@ -224,38 +224,48 @@ impl From<DeleteResourceRequest> for ResourceChange {
 }
 
 impl PolicyCall<'_> {
-    /// Creates, updates or deletes a resource. If another change of the policy comes in between,
-    /// the edit is made again on top of that change.
+    /// Creates, updates or deletes a resource.
     pub(crate) async fn edit(
         &self,
         request: ResourceChange,
     ) -> Result<ApplyConfigResponse, DocumentError> {
         let given = request.options.unwrap_or_default();
-        let terms = options(
-            None,
-            given.dry_run,
-            given.force,
-            given.confirm_within_seconds,
-        )?;
         let table = table_of(&request.kind)?;
-        let edit = Arc::new(EntryEdit {
+        let edit = &Arc::new(EntryEdit {
             table,
             name: canonical(table, request.name),
             edit: request.edit?,
             before: Some(request.before).filter(|name| !name.is_empty()),
             files: named_files(request.files),
         });
+        let plan = |present| async move {
+            let edited = self.edited(edit, given.expected_version, present).await?;
+            Ok((edited, ()))
+        };
+        Ok(self.apply_plan(given, plan).await?.0)
+    }
+
+    /// Applies the policy that `plan` makes of the present version and policy. If another change
+    /// comes in between, `plan` runs again on top of that change.
+    pub(super) async fn apply_plan<T, F: Future<Output = Result<(Edited, T), DocumentError>>>(
+        &self,
+        given: ChangeOptions,
+        plan: impl Fn((u64, Arc<Policy>)) -> F,
+    ) -> Result<(ApplyConfigResponse, T), DocumentError> {
+        let terms = options(
+            None,
+            given.dry_run,
+            given.force,
+            given.confirm_within_seconds,
+        )?;
         let mut retries = 1..MAX_EDIT_ATTEMPTS;
         loop {
             let (version, present) = self.node.versioned_policy();
-            let edited = self
-                .edited(&edit, given.expected_version, (version, present))
-                .await;
-            let edited = edited.inspect_err(|error| match error {
+            let planned = plan((version, present)).await;
+            let (Edited { policy, warnings }, rest) = planned.inspect_err(|error| match error {
                 DocumentError::Other(error) => self.note_refusal(terms, error.code(), error),
                 _ => self.note_refusal(terms, Code::InvalidArgument, error),
             })?;
-            let Edited { policy, warnings } = edited;
             let mut warnings: Vec<String> = warnings
                 .iter()
                 .map(|text| format!("warning: {text}"))
@@ -270,7 +280,7 @@ impl PolicyCall<'_> {
                 .await
             {
                 Err(AdminError::Superseded(_)) if retries.next().is_some() => {}
-                done => return Ok(done?),
+                done => return Ok((done?, rest)),
             }
         }
     }

@@ -4,10 +4,10 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-use super::{DocumentError, PolicyCall, options};
+use super::{DocumentError, PolicyCall};
 use evergate_api::{AdminError, blocking};
 use evergate_config::{
-    NamedFiles, PolicyTable, PresentTables,
+    NamedFiles, PolicyTable,
     edit::{Edit, EditError, Edited, EntryEdit},
 };
 use evergate_gateway::clock::calendar;
@@ -17,7 +17,7 @@ use evergate_proto::admin::{
 };
 use evergate_provision::site_key;
 use site::Site;
-use tonic::Code;
+use std::sync::Arc;
 
 impl PolicyCall<'_> {
     /// Adds a site, and writes the settings for its other end.
@@ -45,38 +45,24 @@ impl PolicyCall<'_> {
         Ok(self.change_site(given, plan).await?.0)
     }
 
-    /// Applies the policy that `plan` makes of the present one, unless that changes meanwhile.
+    /// Applies the policy that `plan` makes of the present one, unless the caller expects another
+    /// version.
     async fn change_site<T: Send + 'static>(
         &self,
         given: ChangeOptions,
-        plan: impl FnOnce(&Policy) -> Result<(Edited, T), DocumentError> + Send + 'static,
+        plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
     ) -> Result<(ApplyConfigResponse, T), DocumentError> {
-        let (version, present) = self.node.versioned_policy();
-        let terms = options(
-            Some(version),
-            given.dry_run,
-            given.force,
-            given.confirm_within_seconds,
-        )?;
-        let planned = match given
-            .expected_version
-            .filter(|expected| *expected != version)
-        {
-            Some(expected) => Err(DocumentError::Other(AdminError::Superseded(format!(
-                "the policy has changed since version {expected}, and is at version {version}"
-            )))),
-            None => blocking(move || plan(&present)).await?,
+        let plan = &Arc::new(plan);
+        let if_expected = |(version, present): (u64, Arc<Policy>)| async move {
+            if let Some(expected) = given.expected_version.filter(|other| *other != version) {
+                return Err(DocumentError::Other(AdminError::Superseded(format!(
+                    "the policy has changed since version {expected}, and is at version {version}"
+                ))));
+            }
+            let plan = Arc::clone(plan);
+            blocking(move || plan(&present)).await?
         };
-        let (Edited { policy, warnings }, rest) = planned.inspect_err(|error| match error {
-            DocumentError::Other(error) => self.note_refusal(terms, error.code(), error),
-            _ => self.note_refusal(terms, Code::InvalidArgument, error),
-        })?;
-        let mut warnings = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
-        warnings.extend(self.review(&policy, &policy, terms)?);
-        let applied = self
-            .change((&PresentTables::all(), &policy), terms, warnings)
-            .await?;
-        Ok((applied, rest))
+        self.apply_plan(given, if_expected).await
     }
 }
 
