@@ -28,7 +28,7 @@ def kill(release, _):
     """kill -9 of the active member"""
     pod = release.owner()
     os.kill(release.pid(pod), signal.SIGKILL)
-    told = "its gateway addresses are blocked, and 2 other members were notified"
+    told = "its gateway addresses are blocked, and other members were notified at 2 addresses"
     until("its fencer tells", lambda: told in kubectl("logs", pod, "--container=fencer"), 30)
 
 

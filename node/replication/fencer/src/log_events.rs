@@ -2,8 +2,8 @@
 
 evergate_catalog::events! {
     /// From a [fencer](../how-to/fencer.md): its member has died, the member's addresses were
-    /// blocked `took_us` later, and `told` other members were sent the fence proof. Remedy: Find
-    /// out why the member died, and start it again.
+    /// blocked `took_us` later, and the fence proof was sent to `told` addresses of other members.
+    /// Remedy: Find out why the member died, and start it again.
     WARN Fenced = "fenced",
     /// From a fencer: its member has died, but the dead-man switch could not be closed. The fencer
     /// still removes the addresses, but notifies no other member, so the takeover waits for the

@@ -25,7 +25,7 @@ pub trait FenceHost {
     /// If it is not certain that the addresses are blocked.
     fn fence(&mut self) -> Result<(), FencerError>;
 
-    /// Sends the fence proof to the other members, and returns how many were reached.
+    /// Sends the fence proof to the other members, and returns the number of addresses reached.
     fn notify_members(&mut self) -> usize;
 }
 
@@ -44,7 +44,7 @@ pub fn fence_and_notify(fence_host: &mut dyn FenceHost) {
                 Fenced,
                 told,
                 took_us,
-                "the member has died and is fenced: its gateway addresses are blocked, and {told} other members were notified"
+                "the member has died and is fenced: its gateway addresses are blocked, and other members were notified at {told} addresses"
             );
         }
         Err(e) => log!(
