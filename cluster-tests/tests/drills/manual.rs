@@ -33,7 +33,8 @@ fn without_its_daemon_the_program_says_so() -> Result<()> {
     let script = r#"cd "$1" && cp "$0" evergate || exit
         for damage in true 'install /dev/null evergated' 'ln -sf evergate evergated'; do
             $damage && timeout 30 ./evergate check 2>&1 | grep 'not the daemon' || exit
-        done"#;
+        done
+        rm evergated && echo text >evergated && ./evergate check 2>&1 | grep 'not executable'"#;
     let program = std::fs::canonicalize(binary()?)?;
     run(&[
         "sh",

@@ -2,13 +2,18 @@
 
 use crate::{DEFAULT_CONFIG, logging::LogFormat};
 use anyhow::Context;
-use std::{env, os::unix::process::CommandExt, path::PathBuf, process::Command};
+use std::{
+    env,
+    os::unix::{fs::MetadataExt, process::CommandExt},
+    path::PathBuf,
+    process::Command,
+};
 
 /// Returns a command that runs the `evergated` beside this program. `PATH` is not searched, because
 /// it might lead to another release.
 ///
 /// # Errors
-/// If that file is missing, empty, or a link to this program.
+/// If that file is missing, empty, not executable, or a link to this program.
 pub fn command() -> anyhow::Result<Command> {
     let own = env::current_exe().context("cannot find the directory of this program")?;
     let daemon = own.with_file_name("evergated");
@@ -18,6 +23,11 @@ pub fn command() -> anyhow::Result<Command> {
     anyhow::ensure!(
         has_content && is_other,
         "{} is missing or not the daemon: install evergate and evergated in the same directory",
+        daemon.display()
+    );
+    anyhow::ensure!(
+        daemon.metadata()?.mode() & 0o111 != 0,
+        "{} is not executable",
         daemon.display()
     );
     let mut command = Command::new(daemon);

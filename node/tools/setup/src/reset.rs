@@ -7,7 +7,7 @@ use super::{
     },
     say, service,
 };
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use evergate_ctl as ctl;
 use evergate_process::{DEFAULT_CONFIG, daemon};
 use std::path::Path;
@@ -40,6 +40,7 @@ pub fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
             "nothing was changed. With --yes, the member is stopped, and these are deleted: {all}. Backups need the cluster key. If the cluster lives on, first run `evergate ctl member remove NAME` there"
         );
     }
+    let mut daemon = daemon::command().context("nothing was changed")?;
     service::stop_console()?;
     service::stop()?;
     // Otherwise systemd would start the portal again.
@@ -50,7 +51,7 @@ pub fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
         "the member still runs: stop it first"
     );
     if evergate_config::load(Path::new(DEFAULT_CONFIG)).is_ok() {
-        let cleaned = daemon::command()?.arg("cleanup").status()?;
+        let cleaned = daemon.arg("cleanup").status()?;
         ensure!(
             cleaned.success(),
             "nothing was deleted, because `evergate cleanup` has failed"

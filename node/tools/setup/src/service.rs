@@ -3,7 +3,7 @@
 use super::say;
 use anyhow::{Context, anyhow, ensure};
 use evergate_ctl as ctl;
-use evergate_process::service_manager::ARBITER_HAS_LEADER;
+use evergate_process::{daemon, service_manager::ARBITER_HAS_LEADER};
 use std::{
     path::Path,
     process::Command,
@@ -34,7 +34,10 @@ fn systemctl(unit: &str, arguments: &[&str]) -> anyhow::Result<String> {
         done.status.success(),
         "systemctl {}: {}",
         arguments[0],
-        said.trim()
+        match said.trim() {
+            "" => "failed",
+            reason => reason,
+        }
     );
     Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
 }
@@ -48,8 +51,9 @@ fn is_running() -> bool {
     property("SubState").is_ok_and(|state| state == "running")
 }
 
-/// Checks that there is a service to start.
+/// Checks that there are a daemon and a service to start.
 pub(super) fn check_installed() -> anyhow::Result<()> {
+    daemon::command()?;
     ensure!(
         property("LoadState")? == "loaded",
         "{UNIT} is not installed, or is masked: install the package, or add --no-start"
