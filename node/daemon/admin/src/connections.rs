@@ -55,7 +55,8 @@ pub(crate) async fn list(
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
     let positions = candidates(&policy, &request)?;
     let reported = ClusterFailures::gather(node, &request).await;
-    let (mut page, size) = (Vec::new(), walk::page(request.page_size));
+    let mut page = Vec::new();
+    let size = walk::page(request.page_size);
     for piece in positions.chunks(walk::PIECE) {
         let piece = piece.to_vec();
         let known = Arc::clone(&policy);
@@ -86,7 +87,8 @@ pub(crate) async fn list(
         let view = ClusterView::details(node, monitor, request, &mut silent).await;
         observed.extend(names().map(|name| view.connection(name)));
     }
-    let (node, failures) = (Arc::clone(node), last_failures(node));
+    let failures = last_failures(node);
+    let node = Arc::clone(node);
     let described = page
         .into_iter()
         .zip(observed)

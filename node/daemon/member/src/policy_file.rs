@@ -273,7 +273,8 @@ async fn replace(
     if let Some(Outcome::Refused(refusal)) = proposed.await.map_err(|e| failed(&e))?.first() {
         return Err(refusal.clone().into());
     }
-    let (version, done) = (version + 1, format!("version {}: {changes}", version + 1));
+    let version = version + 1;
+    let done = format!("version {version}: {changes}");
     log!(
         PolicyApplied,
         version,

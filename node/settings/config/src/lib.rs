@@ -113,7 +113,8 @@ pub enum ConfigLoadError {
 /// # Errors
 /// If it cannot be read or has errors.
 pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
-    let (sources, directory) = (Sources::read(path)?, sources::directory_of(path));
+    let sources = Sources::read(path)?;
+    let directory = sources::directory_of(path);
     let config = parse_own(&sources, directory).map_err(|problems| ConfigLoadError::Invalid {
         path: path.display().to_string(),
         problems,

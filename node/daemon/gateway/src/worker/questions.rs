@@ -119,10 +119,8 @@ impl Worker {
             takes_over,
             terms,
         };
-        let (service, first) = (
-            Arc::clone(service),
-            service.parts.log.propose(command(terms.clone())),
-        );
+        let first = service.parts.log.propose(command(terms.clone()));
+        let service = Arc::clone(service);
         let leased = async move {
             let mut outcome = first.await;
             // The terms allow one contest and two queries to DHCP servers.

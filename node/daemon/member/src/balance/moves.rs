@@ -141,7 +141,8 @@ fn plan(
     let was_due = std::mem::take(due);
     let log = &gateways.parts.log;
     let policy = gateways.parts.policy.load_full();
-    let (mut batches, mut next) = (BTreeMap::<Route, Batch>::new(), None);
+    let mut batches = BTreeMap::<Route, Batch>::new();
+    let mut next = None;
     if !policy.gateways.iter().any(|gateway| gateway.shared) {
         return (batches, next);
     }

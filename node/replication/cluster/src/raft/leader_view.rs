@@ -42,7 +42,8 @@ impl LeaderView {
         tasks: &mut JoinSet<()>,
         runtime: &Handle,
     ) -> watch::Receiver<Self> {
-        let (raft, mut metrics) = (raft.clone(), raft.server_metrics());
+        let mut metrics = raft.server_metrics();
+        let raft = raft.clone();
         let (leader_view, watched) = watch::channel(Self::of(&raft));
         let following = async move {
             loop {

@@ -173,7 +173,9 @@ fn sources(policy: &Policy, ruled: &[&Connection]) -> Vec<Concern> {
 
 /// Warnings about a change that leaves tunnels up, but takes away what they reach.
 pub fn confinements(before: &Policy, after: &Policy) -> Vec<String> {
-    let (old, new, mut all) = (&before.access, &after.access, Vec::new());
+    let old = &before.access;
+    let new = &after.access;
+    let mut all = Vec::new();
     let has_common_rule = new.rules.iter().any(|rule| rule.audience.everybody);
     for connection in after.connections.iter().filter(|c| c.access_rules) {
         let name = &connection.name;

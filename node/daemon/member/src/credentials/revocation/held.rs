@@ -16,7 +16,8 @@ impl HeldCrls {
     /// Parses a CRL. The configuration has checked the CRL, so this fails only if the process
     /// stops.
     pub(super) async fn parsed(&self, held: &Arc<Vec<u8>>) -> Option<Arc<Crl>> {
-        let (mut all, wanted) = (self.0.lock().await, Arc::downgrade(held));
+        let mut all = self.0.lock().await;
+        let wanted = Arc::downgrade(held);
         all.retain(|(source, _)| source.strong_count() > 0);
         if let Some((_, crl)) = all.iter().find(|(source, _)| source.ptr_eq(&wanted)) {
             return Some(Arc::clone(crl));

@@ -138,7 +138,8 @@ impl Replicas {
         };
         let changes = table.take_changes(AT_ONCE);
         let is_last = changes.len() < AT_ONCE;
-        let (mut new, mut gone) = (Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut gone = Vec::new();
         for (key, flow) in changes.into_iter().filter(|(key, _)| !is_live(tables, key)) {
             match flow {
                 Some(flow) => new.push((key, flow.state, LIFETIME)),
