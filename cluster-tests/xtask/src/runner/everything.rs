@@ -110,15 +110,15 @@ fn starts_production(part: Part) -> bool {
     }
 }
 
-/// Builds the gateway as users do, and returns its path. The controller is built only for the part
-/// that starts it: its libraries have other features, so most of them are compiled again.
+/// Builds the gateway as users do, and returns its path. The controller is built only for the parts
+/// that start it: its libraries have other features, so most of them are compiled again.
 fn build_production(part: Part) -> Result<String> {
     let build = |selection: &[&str]| {
         let mut build = cargo(&["build", "--release"]);
         project::run(build.args(selection).env_remove("RUSTC_WORKSPACE_WRAPPER"))
     };
     build(&[])?;
-    if part == Part::Kubernetes {
+    if matches!(part, Part::Drills | Part::Kubernetes) {
         build(&["--package", "evergate-kubernetes"])?;
     }
     Ok(target("release/evergate").display().to_string())
