@@ -22,6 +22,8 @@ const PEERS: usize = 100;
 const PACE: Pace = Pace::Patient;
 /// Peers whose traffic runs all the time: two of each gateway.
 const WATCHED: usize = 2 * GATEWAYS;
+/// The exchange type (RFC 7296 §3.1).
+const INFORMATIONAL: u8 = 37;
 
 /// Returns gateway `n`. The first is the default gateway.
 fn gateway(n: usize) -> Gateway {
@@ -296,7 +298,10 @@ fn only_the_dead_members_gateways_move_and_they_are_spread() -> Result<()> {
                     .iter()
                     .filter(|t| death.during.contains(&t.0) && t.1 == address)
                     .collect();
-                assert!(anew.is_empty(), "{address} said {anew:?}");
+                // The few peers with traffic get health probes. A takeover addresses every peer.
+                let is_probe = |t: &&(u64, IpAddr, u8, bool)| (t.2, t.3) == (INFORMATIONAL, false);
+                let are_probes = anew.iter().all(is_probe) && anew.len() < PEERS / GATEWAYS;
+                assert!(are_probes, "{address} said {anew:?}");
             }
         }
     }
