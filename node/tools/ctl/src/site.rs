@@ -230,9 +230,13 @@ async fn add(
         settings.text.clone()
     });
     // Another change may have come between the two calls.
-    if let Some(file) = file.filter(|_| text != planned) {
-        evergate_files::write(file, text.as_bytes(), Readers::Owner)
-            .map_err(|error| CtlError::file("update", file.display(), error))?;
+    if let Some(file) = file.filter(|_| text != planned)
+        && let Err(error) = evergate_files::write(file, text.as_bytes(), Readers::Owner)
+    {
+        let error = CtlError::file("update", file.display(), error);
+        return Err(CtlError::Refused(format!(
+            "the site was added, but {error}; `ctl site settings` shows its final settings"
+        )));
     }
     let done = site.applied.unwrap_or_default();
     warnings.extend(done.warnings.iter().map(|line| without_place(line)));
