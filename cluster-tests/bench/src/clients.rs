@@ -200,7 +200,8 @@ impl Clients {
                 name: CONNECTION.to_owned(),
                 ids: vec![],
                 secret: secret.clone(),
-            }];
+            }]
+            .into();
         }
         Ok(Self { common, policy })
     }
@@ -211,7 +212,7 @@ impl Clients {
     /// If the number gives an invalid identity, or there is no address for it.
     pub(super) fn policy_of(&mut self, number: u32) -> anyhow::Result<&Policy> {
         let identity = self.common.ids.identity(number)?;
-        for connection in &mut self.policy.connections {
+        for connection in self.policy.connections.iter_mut() {
             connection.local_id = Some(identity.clone());
             let Some(net) = &self.common.local_net else {
                 continue;
@@ -227,7 +228,7 @@ impl Clients {
 
     /// Sets the idle time after which clients send a liveness check; zero disables it.
     pub(super) fn check_every(&mut self, delay: Duration) {
-        for connection in &mut self.policy.connections {
+        for connection in self.policy.connections.iter_mut() {
             connection.dpd_delay = delay;
         }
     }

@@ -106,12 +106,13 @@ impl Responder {
             nat: bind(),
             quirks,
             policy: Policy {
-                connections: vec![connection],
+                connections: vec![connection].into(),
                 secrets: vec![SharedSecret {
                     name: "s".into(),
                     ids: vec![],
                     secret: Secret::new(b"known to both".to_vec()),
-                }],
+                }]
+                .into(),
                 ..Policy::default()
             },
             ivs: IvCounter::new(1),

@@ -19,10 +19,17 @@ use crate::{
     },
     service::GatewayService,
 };
-use evergate_ike::{policy::Connection, record::Record};
+use evergate_ike::{
+    policy::{Connection, Policy},
+    record::Record,
+};
 use evergate_model::SaId;
 use evergate_state::State;
-use std::{collections::HashMap, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::{
     task::yield_now,
     time::{Instant, MissedTickBehavior, interval_at},
@@ -82,6 +89,10 @@ fn version(state: &State) -> impl PartialEq + Send + Sync + use<> {
 /// The checks, with what they remember from one round to the next.
 #[derive(Default)]
 pub(crate) struct Sweep {
+    /// The policy of the last round.
+    policy: Weak<Policy>,
+    /// Whether a connection of that policy [has a limit](has_limit).
+    has_limits: bool,
     child_volume: ChildLimiter,
     ike_volume: IkeLimiter,
     user_volume: VolumeReporter,
@@ -99,23 +110,21 @@ impl Sweep {
         dpd_shard: RangeInclusive<u64>,
     ) -> bool {
         let policy = service.parts.log.read(|state| Arc::clone(state.policy()));
-        let connections: HashMap<&str, &Connection> = policy
-            .connections
-            .iter()
-            .filter(|connection| has_limit(connection) || dpd_on_demand::has_action(connection))
-            .map(|connection| (connection.name.as_str(), connection))
-            .collect();
-        let metered = policy.connections.iter().filter(|c| c.access_rules);
-        let metered: Vec<&str> = metered.map(|c| c.name.as_str()).collect();
+        if self.policy.as_ptr() != Arc::as_ptr(&policy) {
+            self.policy = Arc::downgrade(&policy);
+            self.has_limits = policy.connections.iter().any(has_limit);
+        }
         let has_sessions = self.sessions.begin(service);
-        let ids = match has_sessions || connections.values().copied().any(has_limit) {
+        let ids = match has_sessions || self.has_limits {
             true => 0..=u64::MAX,
             false => dpd_shard.clone(),
         };
         let mut is_needed = false;
         each_sa(service, ids, |record| {
             let counters = &mut ChildCounters::new(&*service.parts.plane);
-            let connection = connections.get(record.connection.as_str()).copied();
+            let connection = policy.connection(&record.connection);
+            let is_metered = connection.is_some_and(|c| c.access_rules);
+            let connection = connection.filter(|c| has_limit(c) || dpd_on_demand::has_action(c));
             if let Some(connection) = connection {
                 is_needed |= self
                     .child_volume
@@ -125,7 +134,7 @@ impl Sweep {
             }
             if dpd_shard.contains(&record.id.0) {
                 is_needed |= self.dpd.visit(service, connection, record, counters);
-                if metered.contains(&record.connection.as_str()) {
+                if is_metered {
                     users::adopt(service, record, counters);
                 }
             }

@@ -2,7 +2,7 @@
 
 use evergate_catalog::log;
 use evergate_dataplane::DataPlane;
-use evergate_ike::policy::{ChildConfig, ChildMode, EnableTcp, Policy, Wesp};
+use evergate_ike::policy::{ChildConfig, ChildMode, Connection, EnableTcp, Policy, Wesp};
 use evergate_model::HwOffload;
 use evergate_state::MemberCapabilities;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
         return Arc::clone(policy);
     }
     let mut narrow = Policy::clone(policy);
-    for connection in &mut narrow.connections {
+    let restrict = |connection: &mut Connection| {
         if !can.has(MemberCapabilities::TCP) {
             connection.enable_tcp = EnableTcp::No;
         }
@@ -53,7 +53,8 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
             }
             lack.is_none()
         });
-    }
+    };
+    narrow.connections.update(|_| true, restrict);
     Arc::new(narrow)
 }
 

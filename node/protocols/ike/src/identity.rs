@@ -139,6 +139,14 @@ impl Identity {
 }
 
 impl IdPattern {
+    /// The identity, if the pattern stands for only one.
+    pub fn exact(&self) -> Option<&Identity> {
+        match self {
+            Self::Exact(id) => Some(id),
+            Self::Any | Self::FqdnSuffix(_) | Self::EmailDomain(_) | Self::Dn(_) => None,
+        }
+    }
+
     /// Whether `id` matches the pattern.
     pub fn matches(&self, id: &Identity) -> bool {
         match (self, id) {

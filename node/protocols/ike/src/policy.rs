@@ -1,20 +1,23 @@
 //! Policy: connections, children and secrets, in the vocabulary of swanctl.conf.
 //!
-//! These are plain values. `evergate-config` parses them from text and reports error locations. The
-//! whole [`Policy`] is replicated as one versioned document.
+//! These are plain values. `evergate-config` parses them from text and reports error locations.
+//! Connections and pre-shared keys are [`Resources`], which successive versions of a [`Policy`]
+//! share.
 
 mod access;
 mod acme;
 mod alerts;
 mod authentication;
+mod chunked_map;
 mod eap;
-mod id_index;
 mod interfaces;
+mod lookup;
 mod nat;
 mod pools;
 mod principal;
 mod radius;
 mod redirect;
+mod resources;
 mod revocations;
 mod rounds;
 mod routes;
@@ -27,13 +30,13 @@ pub use acme::*;
 pub use alerts::AlertPolicy;
 pub use authentication::*;
 pub use eap::*;
-pub(crate) use id_index::IdIndex;
 pub use interfaces::*;
 pub use nat::*;
 pub use pools::*;
 pub use principal::*;
 pub use radius::*;
 pub use redirect::*;
+pub use resources::{Change, IndexKey, Resource, Resources};
 pub use rounds::*;
 pub use routes::common_networks;
 pub use users::*;
@@ -48,11 +51,7 @@ use evergate_model::{
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// The name of the virtual gateway with ID 0, which is the one that a standalone member serves.
 pub const DEFAULT_GATEWAY: &str = "default";
@@ -61,9 +60,9 @@ pub const DEFAULT_GATEWAY: &str = "default";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Connections, in the order in which they are tried.
-    pub connections: Vec<Connection>,
+    pub connections: Resources<Connection>,
     /// Pre-shared keys.
-    pub secrets: Vec<SharedSecret>,
+    pub secrets: Resources<SharedSecret>,
     /// Post-quantum pre-shared keys.
     pub ppks: Vec<Ppk>,
     /// Private keys.
@@ -557,34 +556,6 @@ pub struct SharedSecret {
     pub secret: Secret,
 }
 
-impl Policy {
-    /// The connection of this name.
-    pub fn connection(&self, name: &str) -> Option<&Connection> {
-        self.connections.iter().find(|c| c.name == name)
-    }
-
-    /// The connections that match this pair of addresses, in order.
-    pub fn candidates(
-        &self,
-        local: SocketAddr,
-        remote: SocketAddr,
-    ) -> impl Iterator<Item = &Connection> {
-        self.connections
-            .iter()
-            .filter(move |c| c.covers(local.ip(), remote.ip()))
-    }
-
-    /// The most specific pre-shared key that matches these identities.
-    pub fn secret(&self, local: &Identity, remote: &Identity) -> Option<&Secret> {
-        self.shared_secret(local, remote).map(|s| &s.secret)
-    }
-
-    /// The entry that [`Self::secret`] takes its key from.
-    pub fn shared_secret(&self, local: &Identity, remote: &Identity) -> Option<&SharedSecret> {
-        SharedSecret::best(&self.secrets, local, remote)
-    }
-}
-
 impl Connection {
     /// Whether this pair of outer addresses is one of this connection's.
     pub fn covers(&self, local: IpAddr, remote: IpAddr) -> bool {
@@ -621,18 +592,6 @@ impl Connection {
 }
 
 impl SharedSecret {
-    /// The one of these secrets that fits a pair of identities best; among equals, the last.
-    pub(crate) fn best<'a>(
-        secrets: impl IntoIterator<Item = &'a Self>,
-        local: &Identity,
-        remote: &Identity,
-    ) -> Option<&'a Self> {
-        let fitting = secrets
-            .into_iter()
-            .filter_map(|s| Some((s.fit(local, remote)?, s)));
-        fitting.max_by_key(|(score, _)| *score).map(|(_, s)| s)
-    }
-
     /// Scores the secret against a pair of identities, ranking exact matches above patterns; `None`
     /// if it does not match.
     fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {

@@ -228,7 +228,7 @@ impl Validator<'_> {
         let connections = connections.map(|(name, c)| self.connection(&name, c, &pools, &known));
         let mut policy = Policy {
             connections: connections.collect(),
-            secrets,
+            secrets: secrets.into(),
             radius,
             ppks,
             private_keys,

@@ -215,11 +215,17 @@ impl PolicyTable {
     }
 
     pub(crate) fn entry<'p>(self, policy: &'p Policy, name: &str) -> Option<Entry<'p>> {
-        let found = self
-            .entries(policy)
-            .into_iter()
-            .find(|(own, _)| *own == name);
-        found.map(|(_, entry)| entry)
+        match self {
+            Self::Connections => policy.connection(name).map(Entry::Connection),
+            Self::Secrets => {
+                let shared = policy.secrets.get(name).map(Entry::SharedSecret);
+                shared.or_else(|| policy.private_key(name).map(Entry::PrivateKey))
+            }
+            _ => {
+                let mut all = self.entries(policy).into_iter();
+                all.find(|(own, _)| *own == name).map(|(_, entry)| entry)
+            }
+        }
     }
 }
 

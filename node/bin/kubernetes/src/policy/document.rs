@@ -185,9 +185,11 @@ impl Document {
             let mut connections = policy.connections.iter();
             match place.table {
                 "connections" => {
-                    alone
-                        .connections
-                        .extend(connections.find(|c| c.name == place.name).cloned());
+                    alone.connections = policy
+                        .connection(&place.name)
+                        .cloned()
+                        .into_iter()
+                        .collect();
                     let listed = alone.connections.iter().flat_map(|c| &c.pools);
                     alone.pools = listed
                         .filter_map(|name| policy.pool(name))

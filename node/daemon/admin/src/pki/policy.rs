@@ -39,7 +39,7 @@ pub(super) fn follow(
     };
     let mut policy = present.clone();
     lineage.update_anchors(&mut policy.authorities, None)?;
-    for connection in &mut policy.connections {
+    for connection in policy.connections.iter_mut() {
         let auth = &mut connection.auth;
         let rounds = auth.more_remote.iter_mut().map(|round| &mut round.auth);
         for anchors in rounds.chain([&mut auth.remote]).filter_map(named_anchors) {

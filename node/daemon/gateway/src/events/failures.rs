@@ -153,7 +153,7 @@ impl FailureLog {
         let diagnosis = failure.diagnose(policy, ends, None);
         let Endpoints { local, remote, .. } = ends;
         // At this stage, only the addresses identify the connection.
-        let mut candidates = policy.candidates(local, remote);
+        let mut candidates = policy.distinct_candidates(local, remote);
         let meant = candidates.find(|c| !c.remote_addrs.is_empty());
         if let Some(meant) = meant {
             let connections = &self.connections;

@@ -107,7 +107,7 @@ fn child_for<'p>(
     policy: &'p Policy,
     packet: &TriggerPacket,
 ) -> Option<(&'p Connection, &'p ChildConfig)> {
-    let all = policy.connections.iter();
+    let all = policy.connections.initiating();
     let all = all.flat_map(|connection| connection.children.iter().map(move |c| (connection, c)));
     let mut fitting = all.filter(|(connection, c)| is_wanted(c) && is_for(connection, c, packet));
     let first = fitting.next()?;
@@ -192,7 +192,7 @@ mod tests {
             ))
         };
         let policy = Policy {
-            connections: vec![child("10.0.0.0/8", "start"), child("10.1.0.0/16", "trap")],
+            connections: vec![child("10.0.0.0/8", "start"), child("10.1.0.0/16", "trap")].into(),
             ..Policy::default()
         };
         let action = |dst| {

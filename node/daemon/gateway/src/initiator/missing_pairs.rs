@@ -86,13 +86,8 @@ impl MissingPairRequests {
         }
         self.checked = Some(now);
         let mut before = std::mem::take(&mut self.known);
-        let connections: HashMap<&str, _> = policy
-            .connections
-            .iter()
-            .map(|c| (&c.name[..], c))
-            .collect();
         for target in wanted {
-            let config = connections.get(&target.0[..]);
+            let config = policy.connection(&target.0);
             let config = config.and_then(|c| c.child(&target.1));
             // A pair that was closed for inactivity is set up again when it has traffic.
             let Some(config) = config.filter(|c| c.inactivity.is_zero()) else {

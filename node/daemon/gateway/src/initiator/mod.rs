@@ -309,7 +309,7 @@ impl ChildInitiator {
         let events = seen.into_iter().flat_map(|seen| state.events_after(seen));
         let ended = events.filter_map(|(_, event)| siblings::ended(&event.unpack(), policy, own));
         child_events.ended.extend(ended);
-        for connection in &policy.connections {
+        for connection in policy.connections.initiating() {
             let first = (connection.name.clone(), String::new());
             let intents = self.intents.range_mut(first..);
             for (_, intent) in intents.take_while(|((name, _), _)| *name == connection.name) {
@@ -331,7 +331,7 @@ impl ChildInitiator {
     /// Updates the intents from the policy. Children with unchanged configuration keep their state.
     fn follow(&mut self, policy: &Policy) {
         let mut before = std::mem::take(&mut self.intents);
-        for connection in &policy.connections {
+        for connection in policy.connections.initiating() {
             if !policy.are_siblings(policy.gateway_of(connection), self.service.gateway) {
                 continue;
             }

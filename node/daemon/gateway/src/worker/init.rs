@@ -287,9 +287,8 @@ fn is_tried_by_others(state: &State, policy: &Policy, connection: &str, own: Opt
     let Some(this) = policy.connection(connection) else {
         return false;
     };
-    let same = policy.connections.iter().filter(|c| {
-        c.name != connection && c.remote_id == this.remote_id && c.local_id == this.local_id
-    });
+    let same = policy.connections.with_remote_id(&this.remote_id);
+    let same = same.filter(|c| c.name != connection && c.local_id == this.local_id);
     let mut attempts = same.flat_map(|c| state.sas_for(&c.name));
     attempts.any(|record| is_attempt(record, own))
 }

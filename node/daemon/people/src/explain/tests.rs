@@ -94,7 +94,7 @@ fn apply(state: &mut State, commands: Vec<Command>) {
 /// A state with these connections and rules, and with Carol, who has a password.
 fn state_with(connections: Vec<Connection>, rules: Vec<AccessRule>) -> State {
     let mut policy = Policy {
-        connections,
+        connections: connections.into(),
         ..Policy::default()
     };
     policy.access.rules = rules.into();

@@ -223,7 +223,7 @@ mod tests {
             secret: Default::default(),
         };
         let policy = Policy {
-            secrets: vec![secret],
+            secrets: vec![secret].into(),
             ..Policy::default()
         };
         assert!(is_site(&policy, "branch@example.org") && !is_site(&policy, "al@example.org"));

@@ -3,7 +3,7 @@
 //! A configured policy only says what to order. The certificates themselves are elsewhere in the
 //! replicated state, and a member adds them to the policy with which it serves peers.
 
-use super::{Credential, LocalAuth, Policy, PrivateKey, PublicCredential};
+use super::{Connection, Credential, LocalAuth, Policy, PrivateKey, PublicCredential};
 use crate::{certificate::Certificate, identity::Identity};
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
@@ -120,17 +120,21 @@ impl Policy {
             pkcs8: pkcs8.clone(),
             spki: own.spki,
         });
-        for auth in self.connections.iter_mut().map(|c| &mut c.auth) {
-            let more = auth.more_local.iter_mut().map(|round| &mut round.auth);
-            for local in more.chain([&mut auth.local]) {
-                if let LocalAuth::Pubkey {
-                    credentials, acme, ..
-                } = local
-                    && acme.as_deref() == Some(name)
-                {
-                    credentials.insert(0, credential.clone());
+        let names_it = |c: &Connection| {
+            (0..c.rounds().0).any(|round| c.local_auth(round).acme() == Some(name))
+        };
+        self.connections
+            .update(names_it, |Connection { auth, .. }| {
+                let more = auth.more_local.iter_mut().map(|round| &mut round.auth);
+                for local in more.chain([&mut auth.local]) {
+                    if let LocalAuth::Pubkey {
+                        credentials, acme, ..
+                    } = local
+                        && acme.as_deref() == Some(name)
+                    {
+                        credentials.insert(0, credential.clone());
+                    }
                 }
-            }
-        }
+            });
     }
 }

@@ -28,7 +28,7 @@ impl Policy {
     /// Whether the connections for these addresses differ in their redirect targets, so that the
     /// target is known only in IKE_AUTH.
     pub fn redirects_by_identity(&self, ends: Endpoints) -> bool {
-        let mut all = self.candidates(ends.local, ends.remote);
+        let mut all = self.distinct_candidates(ends.local, ends.remote);
         let first = all.next();
         first.is_some_and(|first| all.any(|other| other.redirect != first.redirect))
     }
@@ -54,10 +54,10 @@ impl Policy {
             outer.all(|a| a.is_ipv4() != ends.remote.is_ipv4() || c.covers(a, ends.remote.ip()))
         };
         let is_general = is_everywhere(first);
-        let doubtful = all.filter(|c| !is_general || c.local_addrs != first.local_addrs);
-        doubtful
-            .enumerate()
-            .any(|(n, c)| n >= MAX_COMPARED || differs(c))
+        let is_doubtful = |c: &&Connection| !is_general || c.local_addrs != first.local_addrs;
+        let mut distinct = self.distinct_candidates(ends.local, ends.remote);
+        let mut doubtful = all.filter(is_doubtful).enumerate();
+        distinct.any(|c| is_doubtful(&c)) && doubtful.any(|(n, c)| n >= MAX_COMPARED || differs(c))
     }
 
     /// An outer address of a gateway that is of the peer's family, and has the peer's connection or
@@ -71,8 +71,12 @@ impl Policy {
         let mut outer = self.gateway(gateway)?.outer.iter().map(IpNet::addr);
         outer.find(|ours| {
             let serves = |c: &Connection| c.covers(*ours, peer) && c.has_peers_of(connection);
+            let copies = || {
+                self.connections
+                    .for_peer(peer, connection.remote_id.exact())
+            };
             ours.is_ipv4() == peer.is_ipv4()
-                && (connection.covers(*ours, peer) || self.connections.iter().any(serves))
+                && (connection.covers(*ours, peer) || copies().any(serves))
         })
     }
 }

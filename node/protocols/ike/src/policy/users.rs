@@ -1,6 +1,6 @@
 //! The cluster's local users, and the names by which a peer is matched to a user.
 
-use super::{AccessPolicy, Connection, Pool};
+use super::{AccessPolicy, Connection, Pool, Resources};
 use crate::{
     identity::{IdPattern, Identity, dn},
     record::{Login, Proof},
@@ -157,11 +157,11 @@ pub fn barred_user(
 
 /// The groups of users that these connections, pools, access rules and quotas name.
 pub fn groups_in<'a>(
-    connections: &'a [Connection],
+    connections: &'a Resources<Connection>,
     pools: &'a [Pool],
     access: &'a AccessPolicy,
 ) -> BTreeSet<&'a str> {
-    let logins = connections.iter().filter_map(Connection::remote_eap);
+    let logins = connections.logins().filter_map(Connection::remote_eap);
     let of_pools = pools.iter().flat_map(|pool| &pool.groups);
     let all = logins.flat_map(|eap| &eap.groups).chain(of_pools);
     all.map(String::as_str).chain(access.groups()).collect()

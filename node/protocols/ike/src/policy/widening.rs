@@ -55,7 +55,7 @@ impl<'a> AccessChange<'a> {
     /// Compares two policies.
     pub fn new(before: &'a Policy, after: &'a Policy) -> Self {
         let [before, after] = [before, after].map(|policy| {
-            let all = policy.connections.iter();
+            let all = policy.connections.logins();
             let all = all.filter_map(|c| Some((c, c.remote_eap()?)));
             all.filter(|(_, eap)| !eap.server.methods().is_empty())
                 .collect::<Vec<Entrance<'a>>>()
@@ -268,8 +268,13 @@ impl Policy {
                 && c.auth.local.eap().is_none()
                 && fits_devices_of(c, later)
         };
-        let earlier = self.connections.iter().take_while(|c| c.name != later.name);
-        let mut earlier = earlier.filter(|c| c.remote_eap().and(later.remote_eap()).is_some());
+        if later.remote_eap().is_none() {
+            return false;
+        }
+        let mut earlier = self
+            .connections
+            .logins()
+            .take_while(|c| c.name != later.name);
         let first = earlier.find(|c| c.begins_like(later) || takes_all(c));
         first.is_some_and(|c| !c.begins_like(later))
     }

@@ -74,7 +74,7 @@ impl Mismatch {
     fn diagnose(&self, policy: &Policy, ends: Endpoints) -> Diagnosis {
         match self {
             Self::FirstOffer(offer) => {
-                let candidates = policy.candidates(ends.local, ends.remote);
+                let candidates = policy.distinct_candidates(ends.local, ends.remote);
                 Self::proposals(offer, candidates.flat_map(|c| &c.proposals)).diagnose(policy, ends)
             }
             Self::Described {
@@ -520,8 +520,7 @@ fn identities((record, connection): (&Record, &Connection)) -> String {
 /// The identities of the connections that an initiator could have meant, first those that accept
 /// its own. The record's connection is only a guess from the addresses.
 fn candidates(policy: &Policy, record: &Record, claimed: &Identity) -> String {
-    let all = || policy.candidates(record.path.local, record.path.remote);
-    let accepts = |c: &&Connection| c.remote_id.matches(claimed);
+    let Endpoints { local, remote, .. } = record.path.ends();
     let describe = |c: &Connection| {
         let note = match record.phase.protection() {
             Some((suite, _)) if !allows(c, suite) => " (its proposals lack the negotiated one)",
@@ -529,8 +528,10 @@ fn candidates(policy: &Policy, record: &Record, claimed: &Identity) -> String {
         };
         format!("{}: {}{note}", c.name, identities((record, c)))
     };
-    let others = all().filter(|c| !accepts(c));
-    list(all().filter(accepts).chain(others).map(describe))
+    let accepting = policy.candidates_for(local.ip(), remote.ip(), claimed);
+    let all = policy.candidates(local, remote);
+    let others = all.filter(|c| !c.remote_id.matches(claimed));
+    list(accepting.chain(others).map(describe))
 }
 
 /// The part of our configuration that a peer's error notify is about.

@@ -330,7 +330,7 @@ impl InitRequest<'_> {
         ke: &KeyExchange,
     ) -> Result<(&'p Connection, Chosen<IkeSuite>), Failure> {
         let mut any = false;
-        for connection in policy.candidates(self.ends.local, self.ends.remote) {
+        for connection in policy.distinct_candidates(self.ends.local, self.ends.remote) {
             any = true;
             let chosen = proposal::choose_ike(
                 &connection.proposals,
@@ -544,7 +544,8 @@ fn capabilities(connection: &Connection, fragmentation: bool) -> impl Iterator<I
 /// CAs (RFC 7296 §1.2, §3.7) and extensions. Covers all candidate connections, since none is
 /// selected yet.
 fn prepare_authentication(payloads: &mut Vec<Payload>, request: &InitRequest<'_>, policy: &Policy) {
-    let candidates = || policy.candidates(request.ends.local, request.ends.remote);
+    let distinct = policy.distinct_candidates(request.ends.local, request.ends.remote);
+    let candidates = || distinct.clone();
     payloads.extend(certificate_requests(policy, candidates()));
     if candidates().any(Connection::has_rounds) {
         payloads.push(notify(NotifyType::MULTIPLE_AUTH_SUPPORTED, Vec::new()));

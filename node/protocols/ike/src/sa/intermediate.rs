@@ -315,7 +315,7 @@ impl StepContext<'_, '_> {
             if std::mem::take(&mut negotiated.intermediates.methods_follow) {
                 let policy = self.env.policy;
                 let path = self.record.path;
-                let candidates = policy.candidates(path.local, path.remote);
+                let candidates = policy.distinct_candidates(path.local, path.remote);
                 answer.extend(methods::announcement(candidates));
             }
         }

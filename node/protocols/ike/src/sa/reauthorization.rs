@@ -14,8 +14,8 @@ use crate::{
     eap::EapAnswer,
     identity::Identity,
     policy::{
-        ChildConfig, Connection, EapMethod, EapServer, IdIndex, Policy, Pool, PoolClient,
-        RemoteAuth, SharedSecret, User, barred_user,
+        ChildConfig, Connection, EapMethod, EapServer, Policy, Pool, PoolClient, RemoteAuth, User,
+        barred_user,
     },
     record::{
         AnyPhase, ChildRecord, Established, Evidence, Fingerprint, Login, Proof, ProvenCredential,
@@ -26,11 +26,7 @@ use evergate_model::{
     UnixMillis,
     selector::{SelectorTemplate, TrafficSelector},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// The reason why an SA has lost its access.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -105,14 +101,6 @@ pub type Users<'a> = &'a dyn Fn(&str) -> Option<User>;
 pub struct Judge {
     policy: Arc<Policy>,
     crls: KnownCrls,
-    /// The position of each connection, by name.
-    positions: BTreeMap<String, usize>,
-    /// The connections by the peer's first identity, all secrets by their identities, and those
-    /// with one identity, which may be ours. With a connection and a secret for each site, scanning
-    /// all of them for each SA would take minutes.
-    connections: IdIndex,
-    secrets: IdIndex,
-    own_secrets: IdIndex,
     ppks: BTreeSet<Fingerprint>,
     crl_uris: BTreeSet<String>,
 }
@@ -130,23 +118,8 @@ struct Case<'a> {
 impl Judge {
     /// Prepares for many SAs.
     pub fn new(policy: Arc<Policy>, crls: KnownCrls) -> Self {
-        let names = policy.connections.iter().map(|c| c.name.clone());
         let ppks = policy.ppks.iter();
-        let [mut connections, mut secrets, mut own_secrets]: [IdIndex; 3] = Default::default();
-        for (position, connection) in policy.connections.iter().enumerate() {
-            connections.add(position, std::slice::from_ref(connection.remote_id_in(0)));
-        }
-        for (position, secret) in policy.secrets.iter().enumerate() {
-            secrets.add(position, &secret.ids);
-            if secret.ids.len() == 1 {
-                own_secrets.add(position, &secret.ids);
-            }
-        }
         Self {
-            positions: names.zip(0..).collect(),
-            connections,
-            secrets,
-            own_secrets,
             ppks: ppks.map(|p| Fingerprint::of(p.secret.expose())).collect(),
             crl_uris: policy.crl_uris().cloned().collect(),
             crls,
@@ -202,9 +175,9 @@ impl Judge {
 
     /// The SA's connection, if its peer would get that one again.
     fn connection_of(&self, case: &Case<'_>) -> Result<&Connection, Withdrawal> {
-        let position = self.positions.get(&case.record.connection);
-        let position = *position.ok_or(Withdrawal::NoConnection)?;
-        let own = &self.policy.connections[position];
+        let connections = &self.policy.connections;
+        let own = connections.get(&case.record.connection);
+        let own = own.ok_or(Withdrawal::NoConnection)?;
         if own.disabled {
             return Err(Withdrawal::Disabled);
         }
@@ -225,14 +198,17 @@ impl Judge {
         else {
             return Ok(own);
         };
-        let earlier: BTreeSet<usize> = match first.round {
-            0 => self.connections.candidates(case.claimed(first)).collect(),
-            _ => (0..position).collect(),
+        let is_earlier = |other: &&Connection| connections.precedes(&other.name, &own.name);
+        let takes_peer = |other: &&Connection| case.is_taken_by(other, own);
+        let rival = match first.round {
+            0 => {
+                let remote = case.record.path.remote.ip();
+                let rivals = connections.for_peer(remote, [case.claimed(first)]);
+                rivals.take_while(is_earlier).find(takes_peer)
+            }
+            _ => connections.iter().take_while(is_earlier).find(takes_peer),
         };
-        let mut rivals = earlier
-            .range(..position)
-            .map(|at| &self.policy.connections[*at]);
-        match rivals.find(|other| case.is_taken_by(other, own)) {
+        match rival {
             Some(other) => Err(Withdrawal::OtherConnection(other.name.clone())),
             None => Ok(own),
         }
@@ -244,11 +220,8 @@ impl Judge {
                 return true;
             };
             let (local, remote) = case.identities(credential);
-            let found = self.secrets.candidates(remote);
-            let found: BTreeSet<usize> = found.chain(self.own_secrets.candidates(local)).collect();
-            let secrets = found.into_iter().map(|at| &self.policy.secrets[at]);
-            let best = SharedSecret::best(secrets, local, remote);
-            best.is_some_and(|best| Fingerprint::of(best.secret.expose()) == proved)
+            let secret = self.policy.secret(local, remote);
+            secret.is_some_and(|secret| Fingerprint::of(secret.expose()) == proved)
         };
         let all_hold = case.proof.credentials.iter().all(holds);
         all_hold.then_some(()).ok_or(Withdrawal::Psk)

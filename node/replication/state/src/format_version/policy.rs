@@ -270,6 +270,12 @@ impl<T: Versioned> Versioned for Vec<T> {
     }
 }
 
+impl<T: Versioned> Versioned for Resources<T> {
+    fn needs(&self) -> Need {
+        self.iter().filter_map(T::needs).max()
+    }
+}
+
 impl<T: Versioned, const N: usize> Versioned for [T; N] {
     fn needs(&self) -> Need {
         self.iter().filter_map(T::needs).max()

@@ -20,7 +20,7 @@ fn with_three_devices(unique: Unique) -> State {
         author: String::new(),
         expected: state.policy_version(),
         policy: Arc::new(Policy {
-            connections: vec![connection],
+            connections: vec![connection].into(),
             ..Policy::default()
         }),
     };

@@ -17,7 +17,8 @@ fn begin() -> Vec<Command> {
             name: "s".into(),
             ids: vec![],
             secret: Secret::new(b"a secret".to_vec()),
-        }],
+        }]
+        .into(),
         pools: vec![pool("p", "10.0.0.1", "10.0.0.9")],
         gateways: vec![GatewayConfig {
             id: GW,
@@ -455,7 +456,7 @@ fn each_command_is_in_a_history() {
 #[test]
 fn a_later_setting_is_named_with_its_version() {
     let mut policy = Policy {
-        connections: vec![samples::connection()],
+        connections: vec![samples::connection()].into(),
         ..Policy::default()
     };
     assert_eq!(FormatVersion::needed_by(&policy), None);

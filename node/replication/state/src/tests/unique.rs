@@ -20,7 +20,7 @@ pub(super) fn connection(unique: Unique) -> Connection {
 pub(super) fn with(unique: Unique) -> State {
     let mut state = taken();
     let policy = Arc::new(Policy {
-        connections: vec![connection(unique)],
+        connections: vec![connection(unique)].into(),
         pools: vec![pool("p", "10.0.0.1", "10.0.0.9")],
         ..Policy::default()
     });
@@ -235,7 +235,8 @@ fn with_others(unique: Unique) -> State {
         ipseckey: None,
         revocation: Default::default(),
     };
-    policy.connections.extend([devices, named("alike")]);
+    policy.connections.push(devices);
+    policy.connections.push(named("alike"));
     let expected = state.policy_version();
     let policy = Arc::new(policy);
     apply(

@@ -192,7 +192,7 @@ fn the_records_tell_a_namesake_from_the_user() {
     let mut partners = samples::connection();
     (partners.name, partners.access_rules) = (of_peer(1, "alice", 0).connection, true);
     let namesake = format!("alice of connection:{}", partners.name);
-    policy.connections = vec![partners];
+    policy.connections = vec![partners].into();
     let command = Command::SetPolicy {
         author: String::new(),
         expected: state.policy_version(),

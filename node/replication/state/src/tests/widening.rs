@@ -119,11 +119,19 @@ fn started(sketches: &[Sketch], members: [u8; 2]) -> State {
 
 /// Changes the connections, if the one at `index` is for certain users.
 fn restrict(state: &mut State, index: usize, change: impl FnOnce(&mut Vec<Connection>)) {
-    change_policy(state, |policy| {
-        let eap = policy.connections.get(index).and_then(|c| c.remote_eap());
+    change_connections(state, |all| {
+        let eap = all.get(index).and_then(|c| c.remote_eap());
         if eap.is_some_and(|eap| !eap.groups.is_empty() || eap.id != IdPattern::Any) {
-            change(&mut policy.connections);
+            change(all);
         }
+    });
+}
+
+fn change_connections(state: &mut State, change: impl FnOnce(&mut Vec<Connection>)) {
+    change_policy(state, |policy| {
+        let mut all = Vec::from_iter(policy.connections.iter().cloned());
+        change(&mut all);
+        policy.connections = all.into();
     });
 }
 
@@ -142,8 +150,8 @@ fn take(state: &mut State, loss: Loss) {
             }
         }
         // Without its last group a connection is for everybody, which takes nothing away.
-        Loss::GroupOfConnection(index, group) => change_policy(state, |policy| {
-            let remote = policy.connections.get_mut(index);
+        Loss::GroupOfConnection(index, group) => change_connections(state, |all| {
+            let remote = all.get_mut(index);
             if let Some(RemoteAuth::Eap(eap)) = remote.map(|c| &mut c.auth.remote)
                 && eap.groups.len() > 1
             {

@@ -3,7 +3,7 @@
 use super::Concern;
 use crate::Severity;
 use evergate_ike::{
-    identity::{IdPattern, Identity},
+    identity::IdPattern,
     policy::{
         Authority, ChildConfig, Connection, EnableTcp, LocalAuth, Policy, RedirectPolicy,
         RemoteAuth, StartAction, Wesp,
@@ -11,27 +11,22 @@ use evergate_ike::{
 };
 use evergate_model::selector::{MAX_SELECTORS, SelectorTemplate};
 use ipnet::IpNet;
-use std::{
-    collections::{BTreeSet, HashMap},
-    net::Ipv4Addr,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let mut all = Vec::new();
-    let mut before = EarlierConnections::default();
     for connection in &policy.connections {
         let mut add = |severity, text| {
             all.push(Concern::new(severity, "connection", &connection.name, text));
         };
         let name = &connection.name;
-        if let Some(first) = before.shadowing(connection) {
+        if let Some(first) = shadowing(policy, connection) {
             let text = format!(
                 "connection {name:?} is never selected as responder: the earlier connection {:?} matches all its peers",
                 first.name
             );
             add(Severity::Warning, text);
         }
-        before.add(connection);
         if has_no_gateway(connection, policy) {
             let text = format!(
                 "connection {name:?} is never served: its local_addrs include no outer address of a virtual gateway"
@@ -71,34 +66,11 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     all
 }
 
-/// The connections seen so far. Most are for a single peer and are indexed by identity, to scale to
-/// thousands.
-#[derive(Default)]
-struct EarlierConnections<'a> {
-    of_one: HashMap<&'a Identity, Vec<&'a Connection>>,
-    /// Connections for several peers, or for distinguished names, which have several forms.
-    others: Vec<&'a Connection>,
-}
-
-impl<'a> EarlierConnections<'a> {
-    fn add(&mut self, connection: &'a Connection) {
-        match &connection.remote_id {
-            IdPattern::Exact(id) if !matches!(id, Identity::Dn(_)) => {
-                self.of_one.entry(id).or_default().push(connection);
-            }
-            _ => self.others.push(connection),
-        }
-    }
-
-    /// Finds an earlier connection that shadows this one.
-    fn shadowing(&self, connection: &Connection) -> Option<&'a Connection> {
-        let same = match &connection.remote_id {
-            IdPattern::Exact(id) => self.of_one.get(id),
-            _ => None,
-        };
-        let mut all = same.into_iter().flatten().chain(&self.others);
-        all.find(|c| shadows(c, connection)).copied()
-    }
+/// Finds an earlier connection that shadows this one.
+fn shadowing<'a>(policy: &'a Policy, connection: &'a Connection) -> Option<&'a Connection> {
+    let rivals = policy.connections.for_peers_of(connection);
+    let mut earlier = rivals.take_while(|c| policy.connections.precedes(&c.name, &connection.name));
+    earlier.find(|c| shadows(c, connection))
 }
 
 /// Whether an initiating peer that may use `later` always gets `earlier` instead. False if that

@@ -11,7 +11,6 @@ use evergate_ike::{
     identity::IdPattern,
     policy::{Connection, EapServer, Policy},
 };
-use std::collections::HashMap;
 
 fn groups(connection: &Connection) -> &[String] {
     connection.remote_eap().map_or(&[], |eap| &eap.groups)
@@ -31,15 +30,21 @@ fn widens(lost: &Connection, next: &Connection) -> bool {
         && !lost.has_networks_of(next)
 }
 
+/// The later connections that take the peers of `lost`, and give them other networks.
+fn fallbacks<'a>(policy: &'a Policy, lost: &'a Connection) -> impl Iterator<Item = &'a Connection> {
+    let all = &policy.connections;
+    let rivals = all.for_peers_of(lost);
+    rivals.filter(|next| widens(lost, next) && all.precedes(&lost.name, &next.name))
+}
+
 /// Groups that a RADIUS server assigns are taken away there, unseen by the cluster.
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let mut all = Vec::new();
-    for (index, connection) in policy.connections.iter().enumerate() {
+    for connection in policy.connections.logins() {
         let server = connection.remote_eap().map(|eap| &eap.server);
-        let mut later = policy.connections[index + 1..].iter();
         if matches!(server, Some(EapServer::Radius(_)))
             && !groups(connection).is_empty()
-            && let Some(next) = later.find(|next| widens(connection, next))
+            && let Some(next) = fallbacks(policy, connection).next()
         {
             let name = &connection.name;
             let next = &next.name;
@@ -57,17 +62,16 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 /// Warnings about the connections that a change removes, or takes a group, identities or the access
 /// rules from.
 pub fn widenings(before: &Policy, after: &Policy) -> Vec<String> {
-    let kept = after.connections.iter().map(|c| (&c.name, c));
-    let kept: HashMap<&String, &Connection> = kept.collect();
+    let kept = &after.connections;
     let mut all = Vec::new();
-    for (index, lost) in before.connections.iter().enumerate() {
+    for lost in &before.connections {
         if lost.access_rules && kept.get(&lost.name).is_some_and(|now| !now.access_rules) {
             all.push(format!(
                 "warning: connection {:?} no longer has access_rules: its users reach all of local_ts, and devices of the portal cannot log in",
                 lost.name
             ));
         }
-        let keeps_peers = |now: &&Connection| {
+        let keeps_peers = |now: &Connection| {
             let logins = now.remote_eap().zip(lost.remote_eap());
             (groups(now).is_empty() || groups(lost).iter().all(|g| groups(now).contains(g)))
                 && contains_id(&now.remote_id, &lost.remote_id)
@@ -76,8 +80,7 @@ pub fn widenings(before: &Policy, after: &Policy) -> Vec<String> {
         if kept.get(&lost.name).is_some_and(keeps_peers) {
             continue;
         }
-        let mut later = before.connections[index + 1..].iter();
-        if let Some(next) = later.find(|c| widens(lost, c) && kept.contains_key(&c.name)) {
+        if let Some(next) = fallbacks(before, lost).find(|c| kept.get(&c.name).is_some()) {
             all.push(format!(
                 "warning: peers that lose connection {:?} match connection {:?}, which has other networks; only local users are suspended",
                 lost.name, next.name

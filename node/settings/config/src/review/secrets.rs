@@ -4,9 +4,9 @@ use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Connection, LocalAuth, Policy, RemoteAuth, SharedSecret},
+    policy::{Connection, LocalAuth, Policy, RemoteAuth, Resources, SharedSecret, name_of},
 };
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let keys = SecretOwners::of(&policy.secrets);
@@ -52,26 +52,30 @@ fn keyed(connection: &Connection) -> impl Iterator<Item = Round<'_>> {
     })
 }
 
-/// A set of identities and patterns, indexed to scale to thousands. Distinguished names have
-/// several forms, so they count as patterns.
+/// A set of identities and patterns, indexed to scale to thousands.
 #[derive(Default)]
 struct IdentitySet<'a> {
-    exact: HashSet<&'a Identity>,
+    /// By [name](name_of), which equivalent identities have in common.
+    exact: HashMap<String, Vec<&'a Identity>>,
     patterns: Vec<&'a IdPattern>,
 }
 
 impl<'a> IdentitySet<'a> {
     fn add(&mut self, pattern: &'a IdPattern) {
         match pattern {
-            IdPattern::Exact(id) if !matches!(id, Identity::Dn(_)) => {
-                self.exact.insert(id);
+            IdPattern::Exact(id) => {
+                let alike = self.exact.entry(name_of(id)).or_default();
+                if !alike.contains(&id) {
+                    alike.push(id);
+                }
             }
             pattern => self.patterns.push(pattern),
         }
     }
 
     fn have(&self, id: &Identity) -> bool {
-        self.exact.contains(id) || self.patterns.iter().any(|p| p.matches(id))
+        let mut alike = self.exact.get(&name_of(id)).into_iter().flatten();
+        alike.any(|own| own.is_equivalent(id)) || self.patterns.iter().any(|p| p.matches(id))
     }
 
     /// Whether any identity of the set may match the pattern, as far as is known before a peer
@@ -79,7 +83,10 @@ impl<'a> IdentitySet<'a> {
     fn may_meet(&self, pattern: &IdPattern) -> bool {
         match pattern {
             IdPattern::Exact(id) => self.have(id),
-            pattern => !self.patterns.is_empty() || self.exact.iter().any(|id| pattern.matches(id)),
+            pattern => {
+                let mut exact = self.exact.values().flatten();
+                !self.patterns.is_empty() || exact.any(|id| pattern.matches(id))
+            }
         }
     }
 }
@@ -95,7 +102,7 @@ struct SecretOwners<'a> {
 }
 
 impl<'a> SecretOwners<'a> {
-    fn of(secrets: &'a [SharedSecret]) -> Self {
+    fn of(secrets: &'a Resources<SharedSecret>) -> Self {
         let mut keys = Self::default();
         for secret in secrets {
             keys.open |= secret.ids.is_empty();

@@ -7,7 +7,7 @@ use crate::{
     validator::Validator,
     values::texts::{Domain, Host, Label, Origin, Ssid, strings, typed},
 };
-use evergate_ike::policy::{AccessPolicy, Connection, EapMethod, Policy};
+use evergate_ike::policy::{AccessPolicy, Connection, EapMethod, Policy, Resources};
 use evergate_model::portal::{Admission, ConnectMode, OidcProvider, Portal, ProfileSettings};
 use std::{ops::Range, time::Duration};
 use toml::Spanned;
@@ -67,13 +67,16 @@ keywords!(ConnectMode, "a rule for connecting":
     "manual" => Manual, "on-demand" => OnDemand, "always" => Always);
 
 /// The reason why the portal's devices cannot log in, if there is one.
-pub(crate) fn unusable_connection(portal: &Portal, connections: &[Connection]) -> Option<String> {
+pub(crate) fn unusable_connection(
+    portal: &Portal,
+    connections: &Resources<Connection>,
+) -> Option<String> {
     let name = &portal.connection;
     let takes_passwords = |connection: &Connection| {
         let eap = connection.remote_eap().filter(|_| !connection.has_rounds());
         eap.is_some_and(|eap| eap.server.methods().contains(&EapMethod::Mschapv2))
     };
-    let fault = match connections.iter().find(|c| c.name == *name) {
+    let fault = match connections.get(name) {
         None => "does not exist, expected the name of a connection with access_rules",
         Some(connection) if !connection.access_rules => {
             "admits no devices, expected access_rules = true"

@@ -6,7 +6,7 @@ use crate::{
     stored::StoredValue,
     validator::Validator,
 };
-use evergate_ike::policy::{Policy, Ppk, PpkIntermediate, PpkUse};
+use evergate_ike::policy::{Connection, Policy, Ppk, PpkIntermediate, PpkUse};
 use evergate_model::Secret;
 use std::path::PathBuf;
 use toml::Spanned;
@@ -104,12 +104,13 @@ pub(crate) fn align_connections(policy: &mut Policy) {
         required: false,
         intermediate: PpkIntermediate::default(),
     };
-    for ppk in policy.connections.iter_mut().map(|c| &mut c.auth.ppk) {
-        match policy.ppks.is_empty() {
-            true => drop(ppk.take_if(|ppk| ppk.id.is_none() && !ppk.required)),
-            false => *ppk = ppk.take().or_else(|| Some(optional.clone())),
-        }
-    }
+    let wanted = (!policy.ppks.is_empty()).then_some(optional);
+    let differs = |connection: &Connection| match &connection.auth.ppk {
+        Some(ppk) => wanted.is_none() && ppk.id.is_none() && !ppk.required,
+        None => wanted.is_some(),
+    };
+    let align = |connection: &mut Connection| connection.auth.ppk.clone_from(&wanted);
+    policy.connections.update(differs, align);
 }
 
 impl Exporter<'_> {

@@ -15,7 +15,7 @@ use crate::{
 };
 use evergate_ike::{
     policy::{
-        DynamicAuthorization, EapServer, EapType, GroupAttribute, Policy, RadiusGroup,
+        Connection, DynamicAuthorization, EapServer, EapType, GroupAttribute, Policy, RadiusGroup,
         RadiusServer, RadiusTls, RemoteAuth,
     },
     wire::is_host_name,
@@ -251,15 +251,18 @@ pub(crate) fn name_only_group(policy: &mut Policy) {
     let [only] = &policy.radius[..] else {
         return;
     };
-    for auth in policy.connections.iter_mut().map(|c| &mut c.auth) {
-        let last = auth.more_remote.last_mut().map(|round| &mut round.auth);
-        if let RemoteAuth::Eap(eap) = last.unwrap_or(&mut auth.remote)
-            && let EapServer::Radius(name) = &mut eap.server
-            && name.is_empty()
-        {
-            name.clone_from(&only.name);
-        }
-    }
+    let has_login = |connection: &Connection| connection.remote_eap().is_some();
+    policy
+        .connections
+        .update(has_login, |Connection { auth, .. }| {
+            let last = auth.more_remote.last_mut().map(|round| &mut round.auth);
+            if let RemoteAuth::Eap(eap) = last.unwrap_or(&mut auth.remote)
+                && let EapServer::Radius(name) = &mut eap.server
+                && name.is_empty()
+            {
+                name.clone_from(&only.name);
+            }
+        });
 }
 
 impl Validator<'_> {

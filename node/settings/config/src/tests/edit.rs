@@ -113,7 +113,7 @@ fn defaults_that_depend_on_a_key_follow_it() {
 fn an_entry_stands_where_it_is_put() {
     let order = |name, edit, before| {
         let policy = edited(Connections, name, edit, Some(before)).map(|e| e.policy);
-        policy.map(|p| Vec::from_iter(p.connections.into_iter().map(|c| c.name)).join(" "))
+        policy.map(|p| Vec::from_iter(p.connections.iter().map(|c| &c.name[..])).join(" "))
     };
     let new = || Edit::Create(toml::Table::new());
     assert_eq!(

@@ -44,7 +44,7 @@ fn files_follow_in_order_and_inherit() {
         ("conf.d/.b.toml", "an editor's"),
     ])
     .unwrap();
-    let [first, a, b] = &config.policy.connections[..] else {
+    let [first, a, b] = Vec::from_iter(&config.policy.connections)[..] else {
         panic!("{config:?}");
     };
     assert_eq!([&first.name, &a.name, &b.name], ["first", "a", "b"]);

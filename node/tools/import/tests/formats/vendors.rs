@@ -13,8 +13,12 @@ fn two_tunnels(host: &Host, common: &str, [first, second]: [&str; 2]) -> Outcome
 conn one\n right=198.51.100.1\n {first}\nconn two\n right=198.51.100.2\n {second}"
     ));
     assert!(done.import.is_complete(), "{}", done.import.policy);
-    let mut children = done.policy.connections.iter().flat_map(|c| &c.children);
-    assert!(children.all(|c| c.interface.is_some() && c.updown.is_none() && c.marks.is_none()));
+    let children = Vec::from_iter(done.policy.connections.iter().flat_map(|c| &c.children));
+    assert!(
+        children
+            .iter()
+            .all(|c| c.interface.is_some() && c.updown.is_none() && c.marks.is_none())
+    );
     done
 }
 

@@ -105,13 +105,9 @@ impl StepContext<'_, '_> {
         let id_i = only!(payloads, IdI).map_err(Refused::syntax)?;
         let remote_id = Identity::from_wire(id_i);
         let path = self.record.path;
-        let fits = |c: &&Connection| c.remote_id.matches(&remote_id) && allows(c, negotiated.suite);
-        let mut fitting = Vec::from_iter(
-            self.env
-                .policy
-                .candidates(path.local, path.remote)
-                .filter(fits),
-        );
+        let policy = self.env.policy;
+        let accepting = policy.candidates_for(path.local.ip(), path.remote.ip(), &remote_id);
+        let mut fitting = Vec::from_iter(accepting.filter(|c| allows(c, negotiated.suite)));
         let id_r = at_most_one!(payloads, IdR).map_err(Refused::syntax)?;
         let asked = id_r.map(Identity::from_wire);
         let takes_method = |c: &&Connection| match auth {

@@ -167,7 +167,10 @@ impl<'e> StepContext<'_, 'e> {
             }
         }
         let requires = |c: &Connection| c.auth.ppk.as_ref().is_some_and(|ppk| ppk.required);
-        if policy.candidates(path.local, path.remote).all(requires) {
+        if policy
+            .distinct_candidates(path.local, path.remote)
+            .all(requires)
+        {
             let failure = differs.unwrap_or(Failure::UnknownPpk);
             return Err(Refused::new(NotifyType::AUTHENTICATION_FAILED, failure));
         }

@@ -35,8 +35,24 @@ pub(in crate::sa) fn accept_ticket<'p>(
     env.tickets.issued(session.sa).ok_or(TicketError::Spent)?;
     let issuer = session.connection(env)?;
     // Each virtual gateway may have its own copy of the connection, with its own pools.
-    let candidates = env.policy.candidates(ends.local, ends.remote);
+    let candidates: Vec<&Connection> = match issuer.rounds().1 {
+        1 => {
+            let ids = issuer
+                .remote_id
+                .exact()
+                .into_iter()
+                .chain([&session.remote_id]);
+            env.policy
+                .connections
+                .for_peer(ends.remote.ip(), ids)
+                .collect()
+        }
+        // The index has only the identities of the first round.
+        _ => env.policy.candidates(ends.local, ends.remote).collect(),
+    };
     let connection = candidates
+        .into_iter()
+        .filter(|c| c.covers(ends.local.ip(), ends.remote.ip()))
         .filter(|c| !c.refuses_device(session.login.as_deref()))
         .find(|c| c.has_peers_of(issuer) || would_take_peer(c, issuer, &session))
         .filter(|c| c.session_resumption && c.has_peers_of(issuer))

@@ -574,12 +574,14 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
                 ..samples::child_config()
             }],
             ..samples::connection()
-        }],
+        }]
+        .into(),
         secrets: vec![SharedSecret {
             name: "s".into(),
             ids: vec![],
             secret: Secret::new(b"test".to_vec()),
-        }],
+        }]
+        .into(),
         ..Policy::default()
     }
 }

@@ -302,7 +302,7 @@ fn the_proven_user_chooses_the_connection() {
         let first = pair.b.policy.connections[0].clone();
         for name in ["dave", "staff", "anybody"] {
             pair.b.policy.connections.push(first.clone());
-            pair.b.policy.connections.last_mut().unwrap().name = name.into();
+            pair.b.policy.connections.iter_mut().last().unwrap().name = name.into();
         }
         wanted(&mut pair, 0).groups = vec!["admins".into()];
         wanted(&mut pair, 1).id = "dave".parse().unwrap();

@@ -146,7 +146,7 @@ fn a_wrong_answer_in_any_round_ends_it() {
                         end.keys.insert("key".to_owned(), untrusted.key);
                     }
                     Psk => {
-                        for secret in &mut end.policy.secrets {
+                        for secret in end.policy.secrets.iter_mut() {
                             let of = |id| secret.ids.contains(&IdPattern::Exact(id));
                             if of(name(at_b, round)) {
                                 secret.secret = Secret::new(b"another".to_vec());

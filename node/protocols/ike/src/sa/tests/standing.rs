@@ -37,7 +37,7 @@ pub(super) struct World {
 
 impl World {
     fn own(&mut self) -> &mut Connection {
-        self.policy.connections.last_mut().unwrap()
+        self.policy.connections.iter_mut().last().unwrap()
     }
 
     pub(super) fn eap(&mut self) -> &mut RemoteEap {
@@ -153,7 +153,9 @@ fn either_end_loses_an_sa_that_its_connection_would_refuse() {
             w.record.phase.established_mut().unwrap().full_transcript = false;
             w.own().auth.downgrade_prevention = DowngradePrevention::Require;
         });
-        ends(end, Withdrawal::Psk, |w| w.policy.secrets.clear());
+        ends(end, Withdrawal::Psk, |w| {
+            w.policy.secrets = Vec::new().into()
+        });
         ends(end, Withdrawal::Psk, |w| {
             w.policy.secrets[0].secret = Secret::new(b"new".to_vec());
         });

@@ -326,7 +326,12 @@ impl<'e> StepContext<'_, 'e> {
                 && transcript::suffices(c, negotiated.full_transcript)
                 && ppk::may_suffice(c, negotiated)
         };
-        let all = policy.candidates(path.local, path.remote);
+        let first_id = match round {
+            0 => Some(&device),
+            _ => first.remote_id.exact(),
+        };
+        let all = policy.connections.for_peer(path.remote.ip(), first_id);
+        let all = all.filter(|c| c.covers(path.local.ip(), path.remote.ip()));
         let all = all.filter_map(|c| Some((c, c.remote_eap()?)));
         all.filter(fits).collect()
     }
