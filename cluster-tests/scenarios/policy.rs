@@ -1,8 +1,14 @@
 //! Changes of the policy.
 
-use crate::harness::{Result, Setup, pass, scenario, secs, until};
+use crate::harness::{
+    Cluster, G, Member, Result, Setup, Traffic, millis, pass, refused, scenario, secs, until,
+};
 use anyhow::ensure;
 use evergate_proto::admin::{ApplyConfigRequest, ListRevisionsRequest};
+use std::{future::poll_fn, pin::pin};
+
+/// The sites of a large change, which has about ten parts.
+const SITES: u32 = 1500;
 
 #[test]
 fn the_rollback_of_an_unconfirmed_change_waits_for_a_majority() -> Result<()> {
@@ -34,4 +40,79 @@ fn the_rollback_of_an_unconfirmed_change_waits_for_a_majority() -> Result<()> {
         })?;
         cluster.keeps(&tunnel)
     })
+}
+
+/// A member's file with more sites than one entry of the log takes.
+fn with_many_sites(file: String) -> ApplyConfigRequest {
+    let site = |n| {
+        format!(
+            "\n[connections.site{n}]\nremote.id = 'site{n}'\n\
+             [secrets.site{n}]\nids = ['site{n}']\nsecret = 'the key of site {n} alone'"
+        )
+    };
+    ApplyConfigRequest {
+        toml: file + &String::from_iter((0..SITES).map(site)),
+        ..ApplyConfigRequest::default()
+    }
+}
+
+/// Applies a large document at a distant member, and kills a member after the first parts.
+fn kill_during_a_large_change(victim: fn(&Cluster) -> Result<Member>) -> Result<()> {
+    let setup = Setup {
+        round_trip: millis(20),
+        ..Setup::default()
+    };
+    scenario(setup, |cluster| {
+        let tunnel = cluster.start()?;
+        let [m1, m2, proposer] = cluster.hosts();
+        let victim = victim(cluster)?;
+        let owner = if victim == m1 { m2 } else { m1 };
+        cluster.move_to(G, owner)?;
+        let before = owner.status()?;
+        let request = with_many_sites(proposer.configuration());
+
+        // The first proposal is for the audit log, and the next ones are parts.
+        let proposals = || {
+            let latencies = proposer.status().ok()?.commits?.latencies;
+            Some(latencies.iter().map(|bucket| bucket.count).sum::<u64>())
+        };
+        let middle = proposals().map(|count| count + 3);
+        let traffic = Traffic::start()?;
+        let first = proposer.call(async |api| {
+            let mut call = pin!(api.apply_config(request.clone()));
+            poll_fn(|context| {
+                if victim.has_process() && proposals() >= middle {
+                    victim.kill_with_fencer();
+                }
+                call.as_mut().poll(context)
+            })
+            .await
+        });
+        ensure!(!victim.has_process());
+        if victim == proposer {
+            ensure!(owner.status()?.connections == before.connections);
+            let again = || owner.call(async |api| api.apply_config(request.clone()).await);
+            refused(again(), "another large change")?;
+            pass(secs(30));
+            again()?;
+        } else {
+            first?;
+        }
+        cluster.start_again(victim)?;
+        let after = victim.status()?;
+        ensure!(after.policy_version == before.policy_version + 1);
+        ensure!(after.connections == before.connections + SITES);
+        traffic.lost_nothing()?;
+        cluster.keeps(&tunnel)
+    })
+}
+
+#[test]
+fn a_large_change_outlasts_the_leader() -> Result<()> {
+    kill_during_a_large_change(Cluster::leader)
+}
+
+#[test]
+fn a_large_change_whose_proposer_dies_changes_nothing() -> Result<()> {
+    kill_during_a_large_change(|cluster| Ok(cluster.hosts::<3>()[2]))
 }

@@ -1,15 +1,19 @@
 //! Applies an operator's policy to the replicated state. A document only changes the tables it
 //! contains. Virtual gateways and connections with IKE SAs are removed only if that is confirmed.
 
-use crate::gateways::Gateways;
+use crate::cluster::MemberContext;
 use evergate_api::AdminError;
 use evergate_catalog::log;
+use evergate_cluster::{ProposeError, Replica};
 use evergate_config::{
     PresentTables,
     changes::{self, TableChange},
 };
-use evergate_ike::policy::Policy;
-use evergate_state::{Command, FormatVersion, MemberCapabilities, Outcome, Refusal, State};
+use evergate_gateway::clock::SystemEntropy;
+use evergate_ike::{env::Entropy, policy::Policy};
+use evergate_state::{
+    Command, FormatVersion, MemberCapabilities, Outcome, PolicyProposal, Refusal, State,
+};
 use std::{sync::Arc, time::Duration};
 
 /// Refuses a policy in which a child's interface is missing, which a file with only `[interfaces]`
@@ -112,6 +116,17 @@ pub enum ApplyError {
         /// The name of the member.
         member: String,
     },
+    /// The whole policy, of so many bytes, exceeds a log entry, and the cluster still has the
+    /// format in which a change cannot be split.
+    #[error(
+        "the policy has {0} bytes, more than members of release 0.1.0 can replicate; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
+    )]
+    TooLargeYet(usize),
+    /// A part of the policy that cannot be split, of so many bytes, exceeds a log entry.
+    #[error(
+        "one connection, or all tables but [connections], [secrets] and [users] together, have {0} bytes, more than a log entry can hold; nothing was changed"
+    )]
+    TooLarge(usize),
     /// The log failed.
     #[error("{0}")]
     Log(String),
@@ -123,16 +138,16 @@ pub enum ApplyError {
 /// # Errors
 /// If the version is not the expected one, items with IKE SAs would be removed, or the log fails.
 pub async fn apply(
-    gateways: &Gateways,
+    node: &MemberContext,
     (said, given): (&PresentTables, &Policy),
     terms: ApplyOptions,
     author: &str,
 ) -> Result<Applied, ApplyError> {
-    let log = &gateways.parts.log;
-    let (version, before) = log.read(|s| (s.policy_version(), Arc::clone(s.policy())));
+    let replica = &node.replica;
+    let (version, before) = replica.read(|s| (s.policy_version(), Arc::clone(s.policy())));
     let policy = said.merge(given, &before);
     let mut changes = changes::between(&before, &policy);
-    log.read(|state| changes::count_sas(&mut changes, &before, state.sas()));
+    replica.read(|state| changes::count_sas(&mut changes, &before, state.sas()));
     let expected = terms.expected.unwrap_or(version);
     // Refuse even if the expected version just has not arrived here yet: the policy was derived
     // from an earlier one.
@@ -144,40 +159,26 @@ pub async fn apply(
         .into());
     }
     check_interfaces(&policy)?;
-    check_format(&policy, log.read(State::format_version))?;
-    log.read(|state| check_sharing(&policy, state))?;
+    check_format(&policy, replica.read(State::format_version))?;
+    replica.read(|state| check_sharing(&policy, state))?;
     if terms.dry_run || changes.is_empty() {
         return Ok(Applied { version, changes });
     }
     if let Some(used) = changes::in_use(&changes).filter(|_| !terms.force) {
         return Err(ApplyError::InUse(used));
     }
-    let author = author.to_owned();
-    let policy = Arc::new(policy);
-    let command = match terms.confirm_within {
-        None => Command::SetPolicy {
-            expected,
-            policy,
-            author,
-        },
-        Some(within) => Command::TryPolicy {
-            expected,
-            policy,
-            author,
-            within,
-        },
+    let proposal = PolicyProposal {
+        expected,
+        before,
+        after: Arc::new(policy),
+        author: author.to_owned(),
+        confirm_within: terms.confirm_within,
     };
-    match log
-        .propose(command)
-        .await
-        .map_err(|e| ApplyError::Log(e.to_string()))?
-    {
-        Outcome::Refused(refusal) => return Err(refusal.into()),
-        outcome => debug_assert_eq!(outcome, Outcome::Applied),
-    }
+    let last = stage(replica, proposal).await?;
+    propose(replica, vec![last]).await?;
     let version = expected + 1;
-    let policy = log.read(|s| Arc::clone(s.policy()));
-    gateways.adopt_policy(&policy).await;
+    let policy = replica.read(|s| Arc::clone(s.policy()));
+    node.gateways.adopt_policy(&policy).await;
     log!(
         PolicyApplied,
         version,
@@ -185,6 +186,34 @@ pub async fn apply(
         changes::describe(&changes)
     );
     Ok(Applied { version, changes })
+}
+
+/// Commits all but the last command of a change, and returns the last one, which puts the new
+/// policy in force.
+pub(crate) async fn stage(
+    replica: &Replica,
+    proposal: PolicyProposal,
+) -> Result<Command, ApplyError> {
+    let format = replica.read(State::format_version);
+    let mut commands = proposal.commands(format, SystemEntropy.next_u64());
+    let last = commands.pop().expect("a change has a command");
+    for command in commands {
+        propose(replica, vec![command]).await?;
+    }
+    Ok(last)
+}
+
+/// Commits commands in one entry. The first is a change of the policy, or a part of one.
+pub(crate) async fn propose(replica: &Replica, commands: Vec<Command>) -> Result<(), ApplyError> {
+    match replica.propose(commands).await.as_deref() {
+        Ok([Outcome::Refused(refusal), ..]) => Err(refusal.clone().into()),
+        Ok(_) => Ok(()),
+        Err(&ProposeError::TooBig(bytes)) => match replica.read(State::format_version) {
+            FormatVersion::FIRST => Err(ApplyError::TooLargeYet(bytes)),
+            _ => Err(ApplyError::TooLarge(bytes)),
+        },
+        Err(error) => Err(ApplyError::Log(error.to_string())),
+    }
 }
 
 impl From<ApplyError> for AdminError {
@@ -195,6 +224,8 @@ impl From<ApplyError> for AdminError {
             | ApplyError::InUse(_)
             | ApplyError::NoInterface { .. }
             | ApplyError::NoRelay { .. }
+            | ApplyError::TooLargeYet(_)
+            | ApplyError::TooLarge(_)
             | ApplyError::NotYet { .. } => Self::Refused(error.to_string()),
             ApplyError::Log(failed) => Self::Unavailable(failed),
         }

@@ -5,7 +5,7 @@
 //! the policy last did. Each version that comes from a file is in the audit log.
 
 use crate::{
-    policy::{ApplyError, check_format, check_interfaces, check_sharing},
+    policy::{ApplyError, check_format, check_interfaces, check_sharing, propose, stage},
     running::RunningMember,
 };
 use anyhow::{Context, ensure};
@@ -21,7 +21,9 @@ use evergate_files::{Readers, write_anew};
 use evergate_gateway::clock::calendar;
 use evergate_ike::policy::{DEFAULT_GATEWAY, Policy};
 use evergate_model::GatewayId;
-use evergate_state::{AuditEntry, AuditResult, Command, Outcome, Refusal, State};
+use evergate_state::{
+    AuditEntry, AuditResult, Command, PolicyProposal, Refusal, STAGING_TIMEOUT, State,
+};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path, sync::Arc};
 
@@ -117,10 +119,15 @@ pub(crate) async fn at_start(
             Ok(_) => return note(config, member),
             // Another member was faster.
             Err(ApplyError::Refused(Refusal::StalePolicy { .. })) => {}
+            // Another member is committing its file, or an earlier process has died doing so.
+            Err(ApplyError::Refused(Refusal::PolicyBeingStaged | Refusal::StagingAbandoned)) => {
+                tokio::time::sleep(STAGING_TIMEOUT / 10).await;
+            }
             // The member must run for an operator to finalise its upgrade.
             Err(
                 error @ (ApplyError::NoInterface { .. }
                 | ApplyError::NotYet { .. }
+                | ApplyError::TooLargeYet(_)
                 | ApplyError::NoRelay { .. }),
             ) => {
                 log!(PolicyKept, version, "the file is not applied: {error}");
@@ -262,17 +269,16 @@ async fn replace(
         changes += "; cancels the rollback of the version before it";
     }
     let mut entry = audit_entry(replica, config, member, version, occasion);
-    let set = Command::SetPolicy {
-        author: entry.caller.clone(),
+    let proposal = PolicyProposal {
         expected: version,
-        policy: Arc::new(policy),
+        before: present,
+        after: Arc::new(policy),
+        author: entry.caller.clone(),
+        confirm_within: None,
     };
+    let last = stage(replica, proposal).await?;
     // Both go into one log entry, so that a crash cannot leave a version without its audit record.
-    let proposed = replica.propose(vec![set, Command::Audit(Arc::new(entry.clone()))]);
-    let failed = |error: &dyn std::fmt::Display| ApplyError::Log(error.to_string());
-    if let Some(Outcome::Refused(refusal)) = proposed.await.map_err(|e| failed(&e))?.first() {
-        return Err(refusal.clone().into());
-    }
+    propose(replica, vec![last, Command::Audit(Arc::new(entry.clone()))]).await?;
     let version = version + 1;
     let done = format!("version {version}: {changes}");
     log!(
@@ -288,7 +294,7 @@ async fn replace(
     // Before the first entry, the cluster had no time.
     entry.at = replica.read(State::clock);
     let ended = replica.propose(vec![Command::Audit(Arc::new(entry))]).await;
-    ended.map_err(|e| failed(&e))?;
+    ended.map_err(|error| ApplyError::Log(error.to_string()))?;
     Ok(done)
 }
 

@@ -10,7 +10,7 @@ use evergate_proto::admin::{
     self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
     UpdateUserRequest,
 };
-use evergate_state::{Bar, Command, FormatVersion, RecordCommand, State};
+use evergate_state::{Bar, Command, FormatVersion, PolicyProposal, RecordCommand, State};
 use futures::{Stream, StreamExt, future::ready, stream};
 use std::{net::IpAddr, pin::pin, sync::Arc};
 use zeroize::Zeroizing;
@@ -122,18 +122,23 @@ fn is_configured(node: &MemberHandle, name: &str) -> bool {
 /// For a controller that must keep a user out while it cannot make a whole valid document.
 async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::User, AdminError> {
     let read = |state: &State| (state.policy_version(), Arc::clone(state.policy()));
-    let (expected, mut policy) = node.replica.read(read);
+    let (expected, before) = node.replica.read(read);
     let unknown = || AdminError::NotFound(format!("the policy has no user {name:?}"));
-    let users = &mut Arc::make_mut(&mut policy).users;
-    let user = users.get_mut(name).ok_or_else(unknown)?;
+    let mut policy = Policy::clone(&before);
+    let user = policy.users.get_mut(name).ok_or_else(unknown)?;
     user.disabled = true;
     let user = user.clone();
-    let command = Command::SetPolicy {
-        author: "UpdateUser".to_owned(),
+    let proposal = PolicyProposal {
         expected,
-        policy,
+        before,
+        after: Arc::new(policy),
+        author: "UpdateUser".to_owned(),
+        confirm_within: None,
     };
-    commit(node, command).await?;
+    // One user fits into one part, which needs no number to tell it from others.
+    for command in proposal.commands(node.replica.read(State::format_version), 0) {
+        commit(node, command).await?;
+    }
     Ok(changed(node, name, &user, false))
 }
 

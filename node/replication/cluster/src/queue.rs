@@ -15,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 evergate_catalog::limits! {
     /// Bytes of commands in a log entry. An entry must not delay the entries behind it, and a
-    /// proposal must fit into one. A policy is one entry, with room for about 1,600 sites that each
-    /// have a connection and a key.
+    /// proposal must fit into one. Until an upgrade from 0.1.0 is finalised, the whole policy is
+    /// one proposal, with room for about 1,600 sites that each have a connection and a key.
     pub(crate) const MAX_ENTRY: usize = 4 << 20;
 }
 

@@ -54,6 +54,7 @@ impl State {
         self.body.logins.expire(self.body.clock, entry.at);
         self.body.clock = self.body.clock.max(entry.at);
         self.body.leases.expire(self.body.clock);
+        self.body.revisions.expire(self.body.clock);
         self.watching_access(None, Self::expire_users);
         entry
             .commands
@@ -127,7 +128,9 @@ impl State {
                 children,
             } => self.extend(*gateway, *epoch, children),
             Command::LeaseAddresses { .. } => self.lease(command),
-            Command::SetPolicy { .. } | Command::TryPolicy { .. } => self.new_policy(command),
+            Command::SetPolicy { .. } | Command::TryPolicy { .. } | Command::ChangePolicy(_) => {
+                self.new_policy(command)
+            }
             Command::ConfirmPolicy(version) => self.confirm_policy(*version),
             Command::RevertPolicy(version) => self.revert_policy(*version),
             Command::UpdateSessions { .. }

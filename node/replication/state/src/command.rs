@@ -168,7 +168,7 @@ pub enum Command {
         /// The peer's own addresses, and its device.
         terms: Box<evergate_ike::policy::AddressTerms>,
     },
-    /// A new policy document.
+    /// A whole new policy, as format version 1 has it.
     SetPolicy {
         /// The version that the new policy replaces.
         expected: u64,
@@ -468,6 +468,9 @@ pub enum Command {
     ChangePki(u64, Box<crate::PkiChange>),
     /// Notes that a backup has been stored at this calendar time.
     NoteBackup(UnixMillis),
+    /// Changes the policy, or stages a part of a change; see
+    /// [`PolicyProposal`](crate::PolicyProposal).
+    ChangePolicy(Box<crate::PolicyPart>),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -578,6 +581,18 @@ pub enum Refusal {
         /// The current version.
         current: u64,
     },
+    /// A change of the policy with several parts cannot begin while another is in progress.
+    #[error(
+        "another large change of the policy is in progress, or was interrupted less than {} s ago; nothing was changed",
+        crate::STAGING_TIMEOUT.as_secs()
+    )]
+    PolicyBeingStaged,
+    /// The earlier parts of a change of the policy are gone.
+    #[error(
+        "the change of the policy was interrupted for more than {} s; nothing was changed",
+        crate::STAGING_TIMEOUT.as_secs()
+    )]
+    StagingAbandoned,
     /// The version is not the current one, or it is confirmed already.
     #[error("version {0} of the policy does not await a confirmation")]
     NoPolicyTrial(u64),

@@ -1,55 +1,76 @@
-//! Encoding of the policy in the log and in snapshots: an embedded document with named fields
-//! (CBOR, RFC 8949).
+//! Encoding of the policy and of its patches in the log and in snapshots: an embedded document with
+//! named fields (CBOR, RFC 8949).
 //!
-//! Other replicated data is encoded by position, because there is a lot of it. The policy is small
-//! but grows with every feature. Omitted fields take their defaults, so old and new versions read a
-//! document alike as long as it uses no new features.
+//! Other replicated data is encoded by position. The policy grows with every feature. Omitted
+//! fields take their defaults, so old and new versions read a document alike as long as it uses no
+//! new features.
 
+use crate::patch::Step;
 use evergate_ike::policy::Policy;
 use serde::{Deserializer, Serializer, de, ser};
 use std::{
     fmt,
     io::{self, Write},
+    marker::PhantomData,
     sync::Arc,
 };
 use zeroize::Zeroizing;
 
-pub(crate) fn serialize<S: Serializer>(policy: &Policy, to: S) -> Result<S::Ok, S::Error> {
+/// A value that is embedded as a document.
+///
+/// The codec is half of this crate's machine code. These functions are not generic, so that it is
+/// compiled once, and not for each writer and in each crate that encodes a command.
+pub(crate) trait Document: Sized {
+    fn encode(&self, to: &mut dyn Write) -> Result<(), ciborium::ser::Error<io::Error>>;
+    fn decode(from: &mut &[u8]) -> Result<Self, ciborium::de::Error<io::Error>>;
+}
+
+macro_rules! documents {
+    ($($type:ty),*) => {$(
+        impl Document for $type {
+            fn encode(&self, to: &mut dyn Write) -> Result<(), ciborium::ser::Error<io::Error>> {
+                ciborium::into_writer(self, to)
+            }
+
+            fn decode(from: &mut &[u8]) -> Result<Self, ciborium::de::Error<io::Error>> {
+                ciborium::from_reader(from)
+            }
+        }
+    )*};
+}
+
+documents!(Arc<Policy>, Vec<Step>, Step);
+
+/// The length of a document in bytes. A value that cannot be encoded fails when it is serialised.
+pub(crate) fn encoded_len(value: &impl Document) -> usize {
     let mut length = Length(0);
-    encode(policy, &mut length).map_err(ser::Error::custom)?;
+    value.encode(&mut length).map_or(0, |()| length.0)
+}
+
+pub(crate) fn serialize<S: Serializer>(value: &impl Document, to: S) -> Result<S::Ok, S::Error> {
     // Allocate the final size up front: growing would leave copies of secrets behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(length.0));
-    encode(policy, &mut *bytes).map_err(ser::Error::custom)?;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(encoded_len(value)));
+    value.encode(&mut *bytes).map_err(ser::Error::custom)?;
     to.serialize_bytes(&bytes)
 }
 
-pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Policy>, D::Error> {
-    from.deserialize_bytes(PolicyVisitor)
+pub(crate) fn deserialize<'de, T: Document, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+    from.deserialize_bytes(DocumentVisitor(PhantomData))
 }
 
-// The codec is half of this crate's machine code. These two functions are not generic, so that it
-// is compiled once, and not for each writer and in each crate that encodes a command.
-fn encode(policy: &Policy, to: &mut dyn Write) -> Result<(), ciborium::ser::Error<io::Error>> {
-    ciborium::into_writer(policy, to)
-}
+struct DocumentVisitor<T>(PhantomData<T>);
 
-fn decode(from: &mut &[u8]) -> Result<Arc<Policy>, ciborium::de::Error<io::Error>> {
-    ciborium::from_reader(from)
-}
-
-struct PolicyVisitor;
-
-impl de::Visitor<'_> for PolicyVisitor {
-    type Value = Arc<Policy>;
+impl<T: Document> de::Visitor<'_> for DocumentVisitor<T> {
+    type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a policy")
     }
 
-    fn visit_bytes<E: de::Error>(self, mut bytes: &[u8]) -> Result<Self::Value, E> {
-        let policy = decode(&mut bytes).map_err(E::custom)?;
+    fn visit_bytes<E: de::Error>(self, mut bytes: &[u8]) -> Result<T, E> {
+        let value = T::decode(&mut bytes).map_err(E::custom)?;
         if bytes.is_empty() {
-            Ok(policy)
+            Ok(value)
         } else {
             Err(E::custom("trailing data after the policy"))
         }

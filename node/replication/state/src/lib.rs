@@ -56,6 +56,7 @@ mod logins;
 mod member_addresses;
 mod moves;
 mod ownership;
+mod patch;
 mod peers;
 mod people;
 mod pki;
@@ -64,6 +65,7 @@ mod revisions;
 mod secrets;
 mod sessions;
 mod snapshot;
+mod staging;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -109,6 +111,7 @@ pub use sessions::{
     SessionKey, SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
 pub use snapshot::SnapshotError;
+pub use staging::{PolicyPart, PolicyProposal};
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
 pub use topics::Topic;
 pub use usage::{IkeSaUsage, Usage};

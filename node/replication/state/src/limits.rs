@@ -112,8 +112,16 @@ evergate_catalog::limits! {
     /// member whose CRL has more.
     pub const MAX_API_REVOCATIONS: usize = 16_384;
 
-    /// Versions of the policy that are kept. Each is part of every snapshot.
+    /// Versions of the policy that are kept. A snapshot has the changes between them.
     pub const MAX_REVISIONS: usize = 10;
+
+    /// Bytes of a change of the policy that go into one log entry. About a hundred sites; a larger
+    /// change has several entries, between which the commands of peers are committed.
+    pub const MAX_POLICY_PART: usize = 256 << 10;
+
+    /// Time between two entries of a change of the policy. The change is then abandoned, and
+    /// another large change may begin.
+    pub const STAGING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
     /// Users that the API adds. As many as one cluster is meant to serve.
     pub const MAX_USERS: usize = 100_000;

@@ -5,6 +5,8 @@ use crate::{
     document,
     events::{Event, EventKind},
     limits::MAX_REVISIONS,
+    patch::{Form, Patch},
+    staging::Staging,
     state::State,
 };
 use evergate_ike::policy::Policy;
@@ -43,15 +45,99 @@ pub(crate) struct Revisions {
     former: VecDeque<Revision>,
     /// Set while the current version awaits its confirmation.
     trial: Option<PolicyTrial>,
+    /// The result of the parts so far of a change that is in progress.
+    #[serde(skip)]
+    pub(crate) staged: Option<(Staging, Arc<Policy>)>,
+}
+
+/// A version, as its difference from a later one.
+#[derive(Serialize, Deserialize)]
+struct PatchedRevision {
+    version: u64,
+    at: UnixMillis,
+    author: String,
+    patch: Patch,
+}
+
+impl PatchedRevision {
+    fn new(revision: &Revision, later: &Revision) -> Self {
+        Self {
+            version: revision.version,
+            at: revision.at,
+            author: revision.author.clone(),
+            patch: Patch::between(&later.policy, &revision.policy, Form::Canonical),
+        }
+    }
+
+    fn restore(self, later: &Revision) -> Revision {
+        Revision {
+            version: self.version,
+            at: self.at,
+            author: self.author,
+            policy: Arc::new(self.patch.applied_to(Policy::clone(&later.policy))),
+        }
+    }
+}
+
+/// All of [`Revisions`] but the current version, as snapshots have it from format version 2 on.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct History {
+    /// Newest first, each against the one before it in this list.
+    former: Vec<PatchedRevision>,
+    /// The deadline, and the fallback against the current version.
+    trial: Option<(UnixMillis, PatchedRevision)>,
+    /// Against the current version.
+    staged: Option<(Staging, Patch)>,
 }
 
 impl Revisions {
+    pub(crate) fn history(&self) -> History {
+        let current = &self.current;
+        let later = std::iter::once(current).chain(&self.former);
+        let pairs = self.former.iter().zip(later);
+        let trial = |t: &PolicyTrial| (t.deadline, PatchedRevision::new(&t.fallback, current));
+        let staged = |(staging, policy): &(Staging, Arc<Policy>)| {
+            (
+                *staging,
+                Patch::between(&current.policy, policy, Form::Canonical),
+            )
+        };
+        History {
+            former: Vec::from_iter(pairs.map(|(own, later)| PatchedRevision::new(own, later))),
+            trial: self.trial.as_ref().map(trial),
+            staged: self.staged.as_ref().map(staged),
+        }
+    }
+
+    /// The reverse of [`Self::history`].
+    pub(crate) fn restore(&mut self, history: History) {
+        let current = &self.current;
+        for revision in history.former.into_iter().take(MAX_REVISIONS - 1) {
+            let restored = revision.restore(self.former.back().unwrap_or(current));
+            self.former.push_back(restored);
+        }
+        self.trial = history.trial.map(|(deadline, fallback)| PolicyTrial {
+            deadline,
+            fallback: fallback.restore(current),
+        });
+        self.staged = history.staged.map(|(staging, patch)| {
+            (
+                staging,
+                Arc::new(patch.applied_to(Policy::clone(&current.policy))),
+            )
+        });
+    }
+
+    /// Discards a staged change whose proposer has given up or died.
+    pub(crate) fn expire(&mut self, now: UnixMillis) {
+        self.staged.take_if(|(staging, _)| staging.deadline <= now);
+    }
+
     /// Only the current version: a backup must not hold secrets that were removed.
     pub(crate) fn inherited(&self) -> Self {
         Self {
             current: self.current.clone(),
-            former: VecDeque::new(),
-            trial: None,
+            ..Self::default()
         }
     }
 }
@@ -88,7 +174,7 @@ impl State {
         self.body.revisions.trial.as_ref()
     }
 
-    /// Applies [`Command::SetPolicy`] or [`Command::TryPolicy`].
+    /// Applies [`Command::SetPolicy`], [`Command::TryPolicy`] or [`Command::ChangePolicy`].
     pub(crate) fn new_policy(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::SetPolicy {
@@ -102,12 +188,13 @@ impl State {
                 author,
                 within,
             } => self.try_policy(*expected, policy, author, *within),
+            Command::ChangePolicy(part) => self.change_policy(part),
             _ => Ok(Outcome::Applied),
         }
     }
 
     /// Sets a policy on trial. A trial that follows another falls back to the same version.
-    fn try_policy(
+    pub(crate) fn try_policy(
         &mut self,
         expected: u64,
         policy: &Arc<Policy>,
@@ -147,20 +234,22 @@ impl State {
         self.set_policy(version, &Arc::new(policy), &author)
     }
 
-    fn set_policy(
+    /// Refuses unless this is the current version.
+    pub(crate) fn expect_policy(&self, given: u64) -> Result<(), Refusal> {
+        match self.policy_version() {
+            current if current == given => Ok(()),
+            current => Err(Refusal::StalePolicy { given, current }),
+        }
+    }
+
+    pub(crate) fn set_policy(
         &mut self,
         expected: u64,
         policy: &Arc<Policy>,
         author: &str,
     ) -> Result<Outcome, Refusal> {
-        let current = self.policy_version();
-        if expected != current {
-            return Err(Refusal::StalePolicy {
-                given: expected,
-                current,
-            });
-        }
-        let version = current.checked_add(1);
+        self.expect_policy(expected)?;
+        let version = expected.checked_add(1);
         let at = self.clock();
         let version = version.ok_or(Refusal::Limit("versions of the policy"))?;
         self.bar_users_for(policy)?;
@@ -174,9 +263,11 @@ impl State {
             current,
             former,
             trial,
+            staged,
         } = &mut self.body.revisions;
         // A rollback must not undo a later change, which may have taken access away.
         *trial = None;
+        *staged = None;
         self.body.leases.change_policy(&current.policy, policy);
         former.push_front(std::mem::replace(current, new));
         former.truncate(MAX_REVISIONS - 1);

@@ -41,7 +41,10 @@ impl State {
         let written = match self.body.format_version >= FormatVersion::SECOND {
             true => postcard::to_extend(
                 &(
-                    body,
+                    &Body {
+                        revisions: body.revisions.inherited(),
+                        ..body.clone()
+                    },
                     &body.moves,
                     &body.console,
                     &body.people,
@@ -49,6 +52,7 @@ impl State {
                     &body.former_owners,
                     &body.pki,
                     &body.last_backup,
+                    &body.revisions.history(),
                 ),
                 out,
             ),
@@ -91,6 +95,9 @@ impl State {
             (body.former_owners, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.pki, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.last_backup, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            let history;
+            (history, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            body.revisions.restore(history);
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));

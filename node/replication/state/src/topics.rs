@@ -51,6 +51,7 @@ impl Topic {
                 Self::People
             }
             Command::ReportEvents(_) => Self::Events,
+            Command::ChangePolicy(part) if part.completion.is_none() => Self::Entries,
             Command::Counters { .. }
             | Command::ReportReplayEdges { .. }
             | Command::ReportUsage { .. }

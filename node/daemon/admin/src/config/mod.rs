@@ -222,7 +222,7 @@ impl PolicyCall<'_> {
             dry_run: true,
             ..terms
         };
-        let mut applied = policy::apply(&node.gateways, given, dry_run, author)
+        let mut applied = policy::apply(node, given, dry_run, author)
             .await
             .map_err(AdminError::from);
         let is_unchanged = applied.as_ref().is_ok_and(|dry| dry.changes.is_empty());
@@ -236,7 +236,7 @@ impl PolicyCall<'_> {
         };
         if !terms.dry_run && !is_unchanged {
             let audited = Audited::begin(node, &self.call, &self.arguments).await?;
-            applied = policy::apply(&node.gateways, given, terms, author)
+            applied = policy::apply(node, given, terms, author)
                 .await
                 .map_err(AdminError::from);
             match &applied {

@@ -97,13 +97,7 @@ pub(super) async fn update_policy(
             expected: Some(version),
             ..ApplyOptions::default()
         };
-        let applied = apply(
-            &node.gateways,
-            (&PresentTables::all(), &policy),
-            options,
-            AUTHOR,
-        )
-        .await;
+        let applied = apply(node, (&PresentTables::all(), &policy), options, AUTHOR).await;
         match applied.map_err(AdminError::from) {
             Err(AdminError::Superseded(_)) => {}
             other => return other.map(drop),

@@ -69,6 +69,7 @@ impl Command {
             | Self::NoteBackup { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
+            Self::ChangePolicy(part) => part.patch.version().max(FormatVersion::SECOND),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
             Self::ChangePki(_, change) => of_pki(change),

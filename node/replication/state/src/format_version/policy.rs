@@ -5,6 +5,7 @@
 //! field goes behind `since`, and needs its version whenever it differs from its default.
 
 use super::FormatVersion;
+use crate::patch::{Patch, Step};
 use evergate_ike::{
     crypto::{Encryption, Group, Integrity, Prf},
     identity::{DnPattern, IdPattern, Identity},
@@ -267,6 +268,19 @@ impl<T: Versioned> Versioned for Box<T> {
 impl<T: Versioned> Versioned for Vec<T> {
     fn needs(&self) -> Need {
         self.iter().filter_map(T::needs).max()
+    }
+}
+
+impl Versioned for Patch {
+    fn needs(&self) -> Need {
+        let of_step = |step: &Step| match step {
+            Step::Connection(Change::Put(connection)) => connection.needs(),
+            Step::Secret(Change::Put(secret)) => secret.needs(),
+            Step::Connection(_) | Step::Secret(_) => None,
+            Step::User(_, user) => user.needs(),
+            Step::Rest(policy) => policy.needs(),
+        };
+        self.0.iter().filter_map(of_step).max()
     }
 }
 

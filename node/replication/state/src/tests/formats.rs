@@ -432,6 +432,7 @@ fn each_command_is_in_a_history() {
         Command::NoteFormerOwner(..) => 64,
         Command::ChangePki(..) => 65,
         Command::NoteBackup(_) => 66,
+        Command::ChangePolicy(_) => 67,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -444,13 +445,14 @@ fn each_command_is_in_a_history() {
             known(&Command::ResetAccounts),
             known(&Command::NoteBackup(UnixMillis(0))),
             known(&pki::add(0)),
+            known(&staging::sample()),
             known(&former_owners::note(60)),
         ])
         .chain([known(&user_records::expire("alice", None))])
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..67).collect::<Vec<_>>());
+    assert_eq!(seen, (0..68).collect::<Vec<_>>());
 }
 
 #[test]

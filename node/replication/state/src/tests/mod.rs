@@ -27,6 +27,7 @@ mod rights;
 mod rules;
 mod secrets;
 mod sessions;
+mod staging;
 mod tickets;
 mod unique;
 mod user_records;

@@ -1,0 +1,127 @@
+//! The difference between two policies, as the log and the history hold it.
+
+use crate::document;
+use evergate_ike::policy::{Change, Connection, Policy, Resource, Resources, SharedSecret, User};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The steps that turn one policy into another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Patch(#[serde(with = "document")] pub(crate) Vec<Step>);
+
+/// A change of one resource, or of the tables that are replicated as a whole.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    Connection(Change<Connection>),
+    Secret(Change<SharedSecret>),
+    /// Sets or removes the user of a name.
+    User(String, Option<User>),
+    /// Replaces all other tables. This policy has no connections, secrets or users.
+    Rest(Arc<Policy>),
+}
+
+/// A policy without the tables that have steps of their own.
+fn rest_of(policy: &Policy) -> Policy {
+    Policy {
+        connections: Resources::default(),
+        secrets: Resources::default(),
+        users: BTreeMap::new(),
+        ppks: policy.ppks.clone(),
+        private_keys: policy.private_keys.clone(),
+        acme: policy.acme.clone(),
+        authorities: policy.authorities.clone(),
+        former_authorities: policy.former_authorities.clone(),
+        pools: policy.pools.clone(),
+        interfaces: policy.interfaces.clone(),
+        retransmit: policy.retransmit,
+        radius: policy.radius.clone(),
+        gateways: policy.gateways.clone(),
+        access: policy.access.clone(),
+        alerts: policy.alerts.clone(),
+    }
+}
+
+/// The choice among the patches that lead to the same order of resources.
+#[derive(Clone, Copy)]
+pub(crate) enum Form {
+    /// The patch that is found fastest, and that is shortest for an edited copy.
+    Quick,
+    /// The same patch on every member, as a snapshot needs.
+    Canonical,
+}
+
+impl Form {
+    fn changes<T: Resource>(self, before: &Resources<T>, after: &Resources<T>) -> Vec<Change<T>> {
+        match self {
+            Self::Quick => before.changes_to(after),
+            Self::Canonical => before.canonical_changes_to(after),
+        }
+    }
+}
+
+impl Patch {
+    /// The patch that turns `before` into `after`.
+    pub(crate) fn between(before: &Policy, after: &Policy, form: Form) -> Self {
+        let connections = form.changes(&before.connections, &after.connections);
+        let secrets = form.changes(&before.secrets, &after.secrets);
+        let mut steps = Vec::from_iter(connections.into_iter().map(Step::Connection));
+        steps.extend(secrets.into_iter().map(Step::Secret));
+        for name in before.users.keys() {
+            if !after.users.contains_key(name) {
+                steps.push(Step::User(name.clone(), None));
+            }
+        }
+        for (name, user) in &after.users {
+            if before.users.get(name) != Some(user) {
+                steps.push(Step::User(name.clone(), Some(user.clone())));
+            }
+        }
+        let rest = rest_of(after);
+        if rest != rest_of(before) {
+            steps.push(Step::Rest(Arc::new(rest)));
+        }
+        Self(steps)
+    }
+
+    /// Splits the patch into successive patches of up to `bytes` each, or of one longer step. There
+    /// is always at least one.
+    pub(crate) fn split(self, bytes: usize) -> Vec<Self> {
+        let mut parts = Vec::new();
+        let mut part = Vec::new();
+        let mut used = 0;
+        for step in self.0 {
+            let len = document::encoded_len(&step);
+            if used > 0 && used + len > bytes {
+                parts.push(Self(std::mem::take(&mut part)));
+                used = 0;
+            }
+            used += len;
+            part.push(step);
+        }
+        parts.push(Self(part));
+        parts
+    }
+
+    /// Makes the steps. The result shares with `policy` the resources that they leave alone.
+    pub(crate) fn applied_to(&self, mut policy: Policy) -> Policy {
+        for step in &self.0 {
+            match step {
+                Step::Connection(change) => policy.connections.apply(change),
+                Step::Secret(change) => policy.secrets.apply(change),
+                Step::User(name, Some(user)) => {
+                    drop(policy.users.insert(name.clone(), user.clone()))
+                }
+                Step::User(name, None) => drop(policy.users.remove(name)),
+                Step::Rest(rest) => {
+                    policy = Policy {
+                        connections: policy.connections,
+                        secrets: policy.secrets,
+                        users: policy.users,
+                        ..Policy::clone(rest)
+                    };
+                }
+            }
+        }
+        policy
+    }
+}
