@@ -2,18 +2,24 @@
 //!
 //! The policy in force is turned back into a document, the entry is changed there, and the document
 //! is validated like any other. An edit thus passes every check that a file passes, also those that
-//! span tables.
+//! span tables. For a connection, a pre-shared key or a user, the document is only an
+//! excerpt, without the many sites and users on which no check of the entry depends.
 
 use crate::{
     NamedFiles, PolicyTable, Problem, Severity, Sources,
     exporter::Exporter,
     parse_sent, review,
     schema::{Defaults, Shape},
+    stored::{StoredValues, is_reference},
     tree,
 };
-use evergate_ike::policy::Policy;
+use evergate_ike::policy::{Change, Policy, Resource, Resources, user_name};
 use evergate_model::UnixMillis;
-use std::{fmt, path::Path};
+use std::{
+    collections::{BTreeSet, HashSet},
+    fmt,
+    path::Path,
+};
 use toml::{Table, Value, de::DeTable};
 
 /// A change of one entry.
@@ -107,8 +113,37 @@ impl EntryEdit {
         present: &Policy,
         now: UnixMillis,
     ) -> Result<Edited, EditError> {
+        let edits = Vec::from_iter([self].into_iter().chain(others));
+        let Edited {
+            policy,
+            mut warnings,
+        } = match excerpt(present, &edits) {
+            Some(excerpt) => {
+                let mut edited = self.validate(&edits, &excerpt)?;
+                edited.policy = merged(present, &excerpt, edited.policy, &edits);
+                edited
+            }
+            None => self.validate(&edits, present)?,
+        };
+        let earlier = review::change(present, now).into_iter();
+        let earlier: HashSet<String> = earlier.map(|concern| concern.text).collect();
+        let mut concerns = review::change(&policy, now);
+        concerns.retain(|concern| !earlier.contains(&concern.text));
+        // A secret that is in use may be deleted, because that is how access is withdrawn.
+        if let (PolicyTable::Radius, Edit::Delete) = (self.table, &self.edit)
+            && let Some(used) = concerns.iter().find(|c| c.severity == Severity::Error)
+        {
+            return Err(self.invalid(&[], format!("in use; without the group, {}", used.text)));
+        }
+        warnings.extend(concerns.into_iter().map(|c| c.text));
+        Ok(Edited { policy, warnings })
+    }
+
+    /// Makes the edits in the document of a policy, and validates it. The warnings are those that
+    /// the validation has about this entry.
+    fn validate(&self, edits: &[&Self], present: &Policy) -> Result<Edited, EditError> {
         let mut document = Exporter::new(present, Defaults::Omitted).document();
-        for edit in [self].into_iter().chain(others) {
+        for edit in edits {
             edit.change(&mut document)?;
         }
         // With inline tables, a position in the text tells all keys that lead to it.
@@ -129,20 +164,9 @@ impl EntryEdit {
         let own = self.path(&[]);
         let warnings = config.warnings.into_iter();
         let warnings = warnings.filter(|w| tree::path_at(&tree, w.offset).starts_with(&own));
-        let mut warnings: Vec<String> = warnings.map(|w| located(w).to_string()).collect();
-        let earlier = review::change(present, now);
-        let concerns = review::change(&config.policy, now).into_iter();
-        let concerns: Vec<_> = concerns.filter(|c| !earlier.contains(c)).collect();
-        // A secret that is in use may be deleted, because that is how access is withdrawn.
-        if let (PolicyTable::Radius, Edit::Delete) = (self.table, &self.edit)
-            && let Some(used) = concerns.iter().find(|c| c.severity == Severity::Error)
-        {
-            return Err(self.invalid(&[], format!("in use; without the group, {}", used.text)));
-        }
-        warnings.extend(concerns.into_iter().map(|c| c.text));
         Ok(Edited {
             policy: config.policy,
-            warnings,
+            warnings: warnings.map(|w| located(w).to_string()).collect(),
         })
     }
 
@@ -246,6 +270,122 @@ impl EntryEdit {
         }
         Ok(())
     }
+}
+
+/// The part of a policy that decides whether these edits are valid; `None` if that is all of it.
+///
+/// No check compares one connection or pre-shared key with another. The connections for logins name
+/// the groups of users and serve the portal, and the addresses of users must differ.
+fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
+    let is_apart = |edit: &&EntryEdit| match edit.table {
+        PolicyTable::Connections | PolicyTable::Users => true,
+        PolicyTable::Secrets => present.private_key(&edit.name).is_none(),
+        _ => false,
+    };
+    if !edits.iter().all(is_apart) {
+        return None;
+    }
+    let names = edits
+        .iter()
+        .flat_map(|edit| [&edit.name].into_iter().chain(&edit.before));
+    let names: BTreeSet<&str> = names.map(String::as_str).collect();
+    let logins = present.connections.logins().map(|c| c.name.as_str());
+    let connections: BTreeSet<&str> = logins.chain(names.iter().copied()).collect();
+    let mut excerpt = Policy {
+        connections: selected(&present.connections, &connections),
+        secrets: selected(&present.secrets, &names),
+        ..present.clone()
+    };
+    let users = Vec::from_iter(names.iter().filter_map(|name| user_name(name)));
+    let edits_users = edits.iter().any(|edit| edit.table == PolicyTable::Users);
+    excerpt
+        .users
+        .retain(|name, user| edits_users && (users.contains(name) || !user.addresses.is_empty()));
+    // The settings may refer to the key or certificate of any other entry.
+    let mut exporter = Exporter::new(&excerpt, Defaults::Omitted);
+    exporter.document();
+    let settings = edits.iter().filter_map(|edit| match &edit.edit {
+        Edit::Create(settings) | Edit::Replace(settings) | Edit::Update { settings, .. } => {
+            Some(settings)
+        }
+        Edit::Delete => None,
+    });
+    let mut values = settings.flat_map(Table::values);
+    let is_complete = values.all(|value| is_resolved(value, &exporter.stored));
+    is_complete.then_some(excerpt)
+}
+
+/// The entries of these names, in the order of the table.
+fn selected<T: Resource>(all: &Resources<T>, names: &BTreeSet<&str>) -> Resources<T> {
+    let mut found = Vec::from_iter(names.iter().filter_map(|name| all.get(name)));
+    found.sort_by(|a, b| {
+        all.precedes(b.name(), a.name())
+            .cmp(&all.precedes(a.name(), b.name()))
+    });
+    found.into_iter().cloned().collect()
+}
+
+/// Whether all references in a value are among the `stored` ones.
+fn is_resolved(value: &Value, stored: &StoredValues) -> bool {
+    match value {
+        Value::String(text) => !is_reference(text) || stored.contains_key(text),
+        Value::Array(items) => items.iter().all(|item| is_resolved(item, stored)),
+        Value::Table(table) => table.values().all(|item| is_resolved(item, stored)),
+        _ => true,
+    }
+}
+
+/// The `present` policy with the changes that the edits have made in its `excerpt`.
+fn merged(present: &Policy, excerpt: &Policy, edited: Policy, edits: &[&EntryEdit]) -> Policy {
+    let of = |table| {
+        edits
+            .iter()
+            .copied()
+            .filter(move |edit| edit.table == table)
+    };
+    let mut users = present.users.clone();
+    for name in excerpt.users.keys() {
+        users.remove(name);
+    }
+    users.extend(edited.users);
+    let connections = excerpt.connections.changes_to(&edited.connections);
+    let secrets = excerpt.secrets.changes_to(&edited.secrets);
+    Policy {
+        connections: changed(
+            &present.connections,
+            connections,
+            of(PolicyTable::Connections),
+        ),
+        secrets: changed(&present.secrets, secrets, of(PolicyTable::Secrets)),
+        users,
+        ..edited
+    }
+}
+
+/// A table with the changes of an excerpt, and in the order that the edits ask for.
+fn changed<'e, T: Resource>(
+    all: &Resources<T>,
+    changes: Vec<Change<T>>,
+    edits: impl Iterator<Item = &'e EntryEdit>,
+) -> Resources<T> {
+    let mut all = all.clone();
+    // An entry has other neighbours in the whole table than in the excerpt.
+    for change in changes.iter().filter(|c| !matches!(c, Change::Move { .. })) {
+        all.apply(change);
+    }
+    for EntryEdit { name, before, .. } in edits {
+        if let Some(next) = before {
+            // Only a private key can be missing here, and those follow all pre-shared keys.
+            let previous = match all.get(next) {
+                Some(_) => all.predecessor(next),
+                None => all.iter().next_back(),
+            };
+            let after = previous.map(|entry| entry.name().to_owned());
+            let name = name.clone();
+            all.apply(&Change::Move { name, after });
+        }
+    }
+    all
 }
 
 /// Sets the key at a path, or removes it. A new secret replaces the table's earlier one, whichever

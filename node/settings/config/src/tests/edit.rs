@@ -210,3 +210,39 @@ fn an_edit_warns_of_what_it_does_to_other_entries() {
     let warnings = edited(Pools, "v4", update(&[], ""), None).unwrap().warnings;
     assert_eq!(warnings, [""; 0]);
 }
+
+#[test]
+fn an_edit_copies_no_other_site() {
+    let present = base();
+    let edit = EntryEdit {
+        table: Connections,
+        name: "site".to_owned(),
+        edit: update(&["dpd_delay"], "dpd_delay = 30"),
+        before: None,
+        files: FILES.clone(),
+    };
+    let after = edit.apply(&present, NOW).unwrap().policy;
+    let pairs = present.connections.iter().zip(&after.connections);
+    let copied = pairs.filter(|(old, new)| !std::ptr::eq(*old, *new));
+    assert_eq!(Vec::from_iter(copied.map(|(old, _)| &old.name)), ["site"]);
+}
+
+#[test]
+fn an_edit_is_checked_against_the_entries_that_it_does_not_name() {
+    let text = "[secrets.a]\nsecret = 'k'\n[users.alice]\naddresses = ['10.9.0.1']";
+    let present = applied(text, &Policy::default()).unwrap();
+    let create = |table, settings: &str| {
+        let edit = EntryEdit {
+            table,
+            name: "new".to_owned(),
+            edit: Edit::Create(settings.parse().unwrap()),
+            before: None,
+            files: FILES.clone(),
+        };
+        edit.apply(&present, NOW).map(|edited| edited.policy)
+    };
+    let copied = create(Secrets, "secret_file = 'stored:secrets.a'").unwrap();
+    assert_eq!(copied.secrets[1].secret.expose(), b"k");
+    assert!(create(Users, "addresses = ['10.9.0.1']").is_err());
+    assert_eq!(create(Users, "").unwrap().users.len(), 2);
+}
