@@ -29,6 +29,9 @@ use tonic::{
 /// Time to connect to one member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Size of a response, in bytes. That to a large document names every entry that has changed.
+const MAX_RESPONSE: usize = 64 << 20;
+
 /// Idle time after which a member is pinged over TCP, and the time that it has to answer.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
@@ -110,7 +113,7 @@ pub(super) async fn connect_from(arguments: &CtlArgs, first: usize) -> Result<Cl
     let remote = &arguments.remote;
     if !remote.is_used() {
         let channel = to_socket(&arguments.socket).await?;
-        return Ok(AdminClient::with_interceptor(channel, Bearer(None)));
+        return Ok(client(channel, Bearer(None)));
     }
     let tls = tls(remote)?;
     let bearer = bearer(remote)?;
@@ -118,11 +121,15 @@ pub(super) async fn connect_from(arguments: &CtlArgs, first: usize) -> Result<Cl
     let mut failures = Vec::new();
     for server in remote.server.iter().cycle().skip(first % count).take(count) {
         match to_server(server, &tls).await {
-            Ok(channel) => return Ok(AdminClient::with_interceptor(channel, bearer)),
+            Ok(channel) => return Ok(client(channel, bearer)),
             Err(error) => failures.push(format!("{}: {}", server.address, innermost(&error))),
         }
     }
     Err(CtlError::NoServer(failures))
+}
+
+fn client(channel: Channel, bearer: Bearer) -> Client {
+    AdminClient::with_interceptor(channel, bearer).max_decoding_message_size(MAX_RESPONSE)
 }
 
 /// The URI is a placeholder: the connectors know where to go.
