@@ -4,7 +4,7 @@
 use crate::cluster::MemberContext;
 use evergate_api::AdminError;
 use evergate_catalog::log;
-use evergate_cluster::{ProposeError, Replica};
+use evergate_cluster::{MAX_ENTRY, ProposeError, Replica};
 use evergate_config::{
     PresentTables,
     changes::{self, TableChange},
@@ -14,6 +14,7 @@ use evergate_ike::{env::Entropy, policy::Policy};
 use evergate_state::{
     Command, FormatVersion, MemberCapabilities, Outcome, PolicyProposal, Refusal, State,
 };
+use postcard::ser_flavors::Size;
 use std::{sync::Arc, time::Duration};
 
 /// Refuses a policy in which a child's interface is missing, which a file with only `[interfaces]`
@@ -33,10 +34,26 @@ pub(crate) fn check_interfaces(policy: &Policy) -> Result<(), ApplyError> {
     Ok(())
 }
 
-/// Refuses a policy with a setting that members of an earlier release could not read.
+/// Refuses a policy with a setting that members of an earlier release could not read, or with a
+/// size that they could not replicate.
 pub(crate) fn check_format(policy: &Policy, in_use: FormatVersion) -> Result<(), ApplyError> {
-    match FormatVersion::needed_by(policy) {
-        Some((needed, setting)) if needed > in_use => Err(ApplyError::NotYet { setting, needed }),
+    if in_use == FormatVersion::LATEST {
+        return Ok(());
+    }
+    if let Some((needed, setting)) = FormatVersion::needed_by(policy)
+        && needed > in_use
+    {
+        return Err(ApplyError::NotYet { setting, needed });
+    }
+    let whole = Command::SetPolicy {
+        expected: 0,
+        policy: Arc::new(policy.clone()),
+        author: String::new(),
+    };
+    match postcard::serialize_with_flavor(&whole, Size::default()) {
+        Ok(bytes) if bytes > MAX_ENTRY && in_use == FormatVersion::FIRST => {
+            Err(ApplyError::TooLargeYet(bytes))
+        }
         _ => Ok(()),
     }
 }
@@ -119,7 +136,7 @@ pub enum ApplyError {
     /// The whole policy, of so many bytes, exceeds a log entry, and the cluster still has the
     /// format in which a change cannot be split.
     #[error(
-        "the policy has {0} bytes, more than members of release 0.1.0 can replicate; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
+        "the policy has {0} bytes, more than version 1 of the replicated format can hold; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
     )]
     TooLargeYet(usize),
     /// A part of the policy that cannot be split, of so many bytes, exceeds a log entry.
@@ -236,6 +253,7 @@ impl From<ApplyError> for AdminError {
 mod tests {
     use super::*;
     use evergate_config::parse;
+    use evergate_ike::policy::SharedSecret;
     use std::path::Path;
 
     #[test]
@@ -261,6 +279,21 @@ mod tests {
             author: String::new(),
         };
         assert_eq!(command.format_version(), FormatVersion::SECOND);
+    }
+
+    #[test]
+    fn a_large_policy_waits_for_the_second_format() {
+        let text = format!("[secrets.s]\nsecret = '{}'", "k".repeat(1000));
+        let mut policy = parse(&text, Path::new(".")).unwrap().policy;
+        let secret = policy.secrets[0].clone();
+        let named = |n: usize| SharedSecret {
+            name: n.to_string(),
+            ..secret.clone()
+        };
+        policy.secrets = (0..MAX_ENTRY / 1000).map(named).collect();
+        let refused = check_format(&policy, FormatVersion::FIRST);
+        assert!(matches!(refused, Err(ApplyError::TooLargeYet(_))));
+        assert!(check_format(&policy, FormatVersion::SECOND).is_ok());
     }
 
     #[test]

@@ -20,5 +20,5 @@ mod replica;
 
 pub use config::{ApplyEntry, ReplicaConfig};
 pub use owners::Owners;
-pub use queue::ProposeError;
+pub use queue::{MAX_ENTRY, ProposeError};
 pub use replica::{Replica, Stats};

@@ -17,7 +17,7 @@ evergate_catalog::limits! {
     /// Bytes of commands in a log entry. An entry must not delay the entries behind it, and a
     /// proposal must fit into one. Until an upgrade from 0.1.0 is finalised, the whole policy is
     /// one proposal, with room for about 1,600 sites that each have a connection and a key.
-    pub(crate) const MAX_ENTRY: usize = 4 << 20;
+    pub const MAX_ENTRY: usize = 4 << 20;
 }
 
 /// The reason why a proposal has no outcome.
