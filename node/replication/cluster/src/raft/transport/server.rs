@@ -254,6 +254,7 @@ impl Member for RpcHandler {
     async fn append(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: AppendEntriesRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        note_leader(&self.lease_heartbeats, &rpc);
         // A heartbeat refers to the last entry that this node has acknowledged.
         let has_acknowledged = rpc.prev_log_id.is_some();
         let answer = raft.append_entries(rpc).await.map_err(failed)?;
@@ -273,7 +274,9 @@ impl Member for RpcHandler {
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
         let raft = self.addressed(&request)?;
-        let requests = decode_requests(request.into_inner());
+        let lease_heartbeats = self.lease_heartbeats.clone();
+        let requests = decode_requests(request.into_inner())
+            .inspect(move |rpc| note_leader(&lease_heartbeats, rpc));
         let results = raft.stream_append(requests).map(|result| {
             let value: Result<_, StreamAppendError<TypeConfig>> = result.map_err(failed)?;
             Ok(Payload {
@@ -626,6 +629,19 @@ async fn next_part(parts: &mut Streaming<SnapshotPart>) -> Result<Option<Part>, 
         None => Ok(None),
         Some(SnapshotPart { part: Some(part) }) => Ok(Some(part)),
         Some(_) => Err(Status::invalid_argument("empty snapshot chunk")),
+    }
+}
+
+/// Notes that the election of a term is over once its leader has committed an entry. A lease
+/// heartbeat shows that too, but a new voter may have had none when the leader dies. It would then
+/// wait for the election of the dead leader's term, and hold up the next one.
+fn note_leader(lease_heartbeats: &LeaseHeartbeats, rpc: &AppendEntriesRequest<TypeConfig>) {
+    let (term, ..) = vote_parts(&rpc.vote);
+    if rpc
+        .leader_commit
+        .is_some_and(|id| id.leader_id.term == term)
+    {
+        lease_heartbeats.backoff().led(term);
     }
 }
 
