@@ -110,7 +110,7 @@ struct GatewaySupervisor {
     leased: Option<Instant>,
     /// The active policy version, the capabilities common to all members, and the number of ACME
     /// certificates issued.
-    policy: (u64, MemberCapabilities, u64),
+    policy: Option<(u64, MemberCapabilities, u64)>,
 }
 
 /// Serves the gateways assigned to this process until cancelled, then releases them all.
@@ -132,8 +132,6 @@ pub(super) async fn run(
     let mut applied = replica.follow(Topic::Entries);
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // A certificate may have been issued since the services got their policy.
-    let policy = replica.read(|s| (s.policy_version(), s.capabilities(), 0));
     let mut supervisor = GatewaySupervisor {
         coordinator: Arc::clone(&coordinator),
         gateways,
@@ -151,7 +149,8 @@ pub(super) async fn run(
         ended: Arc::new(Notify::new()),
         leaving: false,
         leased: None,
-        policy,
+        // The state may have changed since the member read its policy during the start.
+        policy: None,
     };
     let ended = Arc::clone(&supervisor.ended);
     let health = supervisor.health.clone();
@@ -253,12 +252,12 @@ impl GatewaySupervisor {
                 state.capabilities(),
                 state.acme().issued(),
             );
-            let news = known != self.policy;
+            let news = Some(known) != self.policy;
             let policy = news.then(|| Arc::clone(state.policy()));
             (known, policy, state.secrets().cookies())
         });
         if let Some(policy) = policy {
-            self.policy = known;
+            self.policy = Some(known);
             self.gateways.adopt_policy(&policy).await;
             // The addresses may have changed.
             for (gateway, assignment) in &self.assigned {
