@@ -73,8 +73,8 @@ fi
 %doc /usr/share/man/man1/evergate*
 %dir /usr/share/doc/evergate
 %doc /usr/share/doc/evergate/examples
-%license /usr/share/doc/evergate/LICENSE
-%license /usr/share/doc/evergate/THIRD-PARTY-NOTICES.gz
+# LICENSE and THIRD-PARTY-NOTICES.gz. A quick build lacks the second.
+%license /usr/share/doc/evergate/[LT]*
 
 %changelog
 * %{evergate_date} %{evergate_maintainer} - %{evergate_version}-1
