@@ -42,6 +42,19 @@ fn the_rollback_of_an_unconfirmed_change_waits_for_a_majority() -> Result<()> {
     })
 }
 
+#[test]
+fn a_member_adopts_a_policy_that_comes_during_its_start() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let tunnel = cluster.start()?;
+        let [_, _, late] = cluster.hosts();
+        late.stop()?;
+        late.miss_policy();
+        cluster.start_again(late)?;
+        cluster.move_to(G, late)?;
+        cluster.rekey(late, &tunnel).map(drop)
+    })
+}
+
 /// A member's file with more sites than one entry of the log takes.
 fn with_many_sites(file: String) -> ApplyConfigRequest {
     let site = |n| {

@@ -49,6 +49,8 @@ pub struct Faults {
     slow_disk: Option<Duration>,
     slow_install: Option<Duration>,
     stall: Option<PathBuf>,
+    /// Whether the member starts as if its policy had come just after it read the state.
+    pub misses_policy: bool,
 }
 
 impl Faults {
@@ -66,6 +68,7 @@ impl Faults {
             slow_disk: variable("EVERGATE_SLOW_DISK", millis)?,
             slow_install: variable("EVERGATE_SLOW_INSTALL", millis)?,
             stall: env::var_os("EVERGATE_STALL").map(PathBuf::from),
+            misses_policy: false,
             level: variable("EVERGATE_LEVEL", |text| {
                 text.parse().ok().map(FormatVersion)
             })?,
@@ -145,6 +148,9 @@ impl PartDecorator for Faults {
     fn parts(&self, mut parts: ServiceParts) -> ServiceParts {
         if let Some(plant) = self.plant {
             plant.wrap(&mut parts);
+        }
+        if self.misses_policy {
+            parts.policy.store(Arc::default());
         }
         if let Some(delay) = self.slow_install {
             plane::on_install(&mut parts, move |_| std::thread::sleep(delay));

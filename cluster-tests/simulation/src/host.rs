@@ -101,6 +101,8 @@ pub(crate) struct Host {
     pub(crate) ppm: i64,
     /// Nanoseconds by which the wall clock of each new process is ahead.
     pub(crate) clock_ahead: i64,
+    /// See [`Faults::misses_policy`].
+    pub(crate) misses_policy: bool,
     /// Whether the machine is powered off.
     pub(crate) is_off: bool,
     /// The time of its last datagram that reached the network.
@@ -269,7 +271,8 @@ enum Started {
 
 /// Starts an arbiter, or a member that serves requests from other members.
 async fn start(machine: &SimulatedMachine, config: &Config) -> anyhow::Result<Started> {
-    let faults = Faults::from_env()?;
+    let mut faults = Faults::from_env()?;
+    faults.misses_policy = world().scene().hosts[machine.host].misses_policy;
     if config.is_arbiter() {
         let interconnect = machine
             .interconnect()?

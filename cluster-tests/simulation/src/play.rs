@@ -228,6 +228,7 @@ pub(crate) fn host(name: String, directory: PathBuf, random: &mut Random) -> Hos
         directory,
         ppm,
         clock_ahead: 0,
+        misses_policy: false,
         is_off: false,
         last_sent: 0,
         is_member: false,

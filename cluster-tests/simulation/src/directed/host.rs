@@ -54,6 +54,11 @@ impl SimulatedHost {
         self.with(|host| host.clock_ahead = by);
     }
 
+    /// Makes the next starts go as if the policy had come just after the member read the state.
+    pub fn miss_policy(self) {
+        self.with(|host| host.misses_policy = true);
+    }
+
     /// Puts a join token where a spare looks for it.
     pub fn give_token(self, token: &str) {
         host::write_token(&self.directory(), token);
