@@ -12,7 +12,7 @@ use nix::{
     unistd::{AccessFlags, access, geteuid},
 };
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
 };
 
@@ -37,7 +37,10 @@ pub(super) fn findings(node: &RunningMember, path: &Path) -> Vec<Finding> {
         return vec![fails("the configuration file has no [member] table")];
     };
     let files = check_start_files(&config).and_then(|()| check_needed_keys(node, member));
-    let errors = [files.err(), check_state(&member.state_dir).err()];
+    let program = env::current_exe()
+        .ok()
+        .and_then(|path| check_program(&path).err());
+    let errors = [files.err(), check_state(&member.state_dir).err(), program];
     let errors = errors.into_iter().flatten();
     let changed = unapplied(node, &config, member);
     let changed = changed.map(|text| Subject::File.finding(Severity::Warning, text));
@@ -45,6 +48,15 @@ pub(super) fn findings(node: &RunningMember, path: &Path) -> Vec<Finding> {
         .map(|e| fails(&format!("{e:#}")))
         .chain(changed)
         .collect()
+}
+
+/// Fails if the file of the running program was deleted, and not replaced as by an upgrade. The
+/// kernel then adds a word to its path (proc_pid_exe(5)).
+fn check_program(running: &Path) -> anyhow::Result<()> {
+    match running.to_string_lossy().strip_suffix(" (deleted)") {
+        Some(path) if !Path::new(path).exists() => bail!("{path} was removed: install it again"),
+        _ => Ok(()),
+    }
 }
 
 /// Fails if the key file lacks a key with which the member's state is sealed.
@@ -100,4 +112,16 @@ fn unapplied(node: &RunningMember, config: &Config, member: &MemberTable) -> Opt
     let what = changes::describe(&changes);
     (!changes.is_empty())
         .then(|| format!("the member's configuration file has changed, and {how}; the file {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_may_be_replaced_but_not_removed() {
+        let own = env::current_exe().unwrap().display().to_string();
+        assert!(check_program(format!("{own} (deleted)").as_ref()).is_ok());
+        assert!(check_program(format!("{own}.gone (deleted)").as_ref()).is_err());
+    }
 }
