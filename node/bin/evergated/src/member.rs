@@ -90,6 +90,8 @@ async fn until_stopped(
             return Ok(());
         }
     };
+    // The file's policy may be large, and is not needed any more.
+    drop(config);
     let name = tokio::select! {
         name = &mut stop => name,
         never = status::report_member(&running) => match never {},
