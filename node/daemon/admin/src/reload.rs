@@ -89,7 +89,9 @@ async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
 /// Keeps the next start of a standalone member from undoing a change that an operator has just
 /// made, by a file that was edited before it.
 pub(crate) async fn outdate_file(node: &RunningMember, here: Option<&HostEnvironment>) {
-    if !node.policy().gateways.is_empty() {
+    let file = here.and_then(|here| here.file.as_deref());
+    let is_noted = |file| policy_file::is_noted_as_it_is(file, &node.state_dir);
+    if !node.policy().gateways.is_empty() || file.is_none_or(is_noted) {
         return;
     }
     if let Some(config) = own_file(here).await

@@ -13,7 +13,7 @@ use aws_lc_rs::digest;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{
-    Config, MemberTable, PresentTables,
+    Config, FileStamps, MemberTable, PresentTables,
     changes::{self, TableChange},
     renewal::{declined, renewed},
 };
@@ -37,11 +37,13 @@ evergate_catalog::limits! {
 }
 
 /// The configuration file as it was when the policy last took account of it.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct SeenFile {
     /// SHA-256 of the file's policy. The digest covers secrets, so only the owner may read it.
     digest: Vec<u8>,
     tables: PresentTables,
+    #[serde(default)]
+    stamps: FileStamps,
 }
 
 impl SeenFile {
@@ -50,17 +52,27 @@ impl SeenFile {
         Ok(Self {
             digest: digest::digest(&digest::SHA256, &text).as_ref().to_vec(),
             tables: config.present_tables.clone(),
+            stamps: config.stamps.clone(),
         })
     }
 
-    fn read(member: &MemberTable) -> Option<Self> {
-        serde_json::from_slice(&fs::read(member.state_dir.join(SEEN)).ok()?).ok()
+    fn read(state_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(state_dir.join(SEEN)).ok()?).ok()
     }
 }
 
 /// Whether the file's policy differs from the one that was [noted](note).
 pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
-    SeenFile::read(member).is_some_and(|seen| SeenFile::of(config).is_ok_and(|now| now != seen))
+    SeenFile::read(&member.state_dir).is_some_and(|seen| {
+        let differs = |now: SeenFile| now.digest != seen.digest || now.tables != seen.tables;
+        SeenFile::of(config).is_ok_and(differs)
+    })
+}
+
+/// Whether a file was [noted](note), and neither it nor a file that it names has been touched
+/// since. None of these files is read.
+pub fn is_noted_as_it_is(file: &Path, state_dir: &Path) -> bool {
+    SeenFile::read(state_dir).is_some_and(|seen| seen.stamps.are_current(file))
 }
 
 /// Whether a file was [noted](note), as it is when a member first starts with its state.
@@ -86,7 +98,7 @@ pub fn note(config: &Config, member: &MemberTable) -> anyhow::Result<()> {
 /// The policy that results from the file. A table that was removed from the file of a standalone
 /// member is cleared: otherwise its last user or secret could not be removed.
 fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy {
-    let seen = SeenFile::read(member).filter(|_| config.cluster.is_none());
+    let seen = SeenFile::read(&member.state_dir).filter(|_| config.cluster.is_none());
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
     let cleared = former.merge(&config.policy, present);
     config.present_tables.merge(&config.policy, &cleared)
@@ -107,7 +119,7 @@ pub(crate) async fn at_start(
     config: &Config,
     member: &MemberTable,
 ) -> anyhow::Result<()> {
-    let is_new = SeenFile::read(member).is_none();
+    let is_new = SeenFile::read(&member.state_dir).is_none();
     let has_changed = has_changed(config, member);
     let follows = config.cluster.is_none() && has_changed;
     loop {

@@ -135,6 +135,8 @@ impl PolicyTable {
 pub struct Config {
     /// The file that it was read from, if any.
     pub file: Option<PathBuf>,
+    /// The state of that file, and of the others that were read.
+    pub stamps: crate::FileStamps,
     /// The files that it includes, and those with secrets or private keys that it names.
     pub private_files: Vec<PathBuf>,
     /// This member's settings; absent in a policy-only file.
@@ -267,6 +269,7 @@ impl Validator<'_> {
             .map(|(table, at)| (table, self.map.place(at)));
         Ok(Config {
             file: None,
+            stamps: crate::FileStamps::default(),
             private_files: self.private_files,
             member: file.member.map(Spanned::into_inner),
             cluster,

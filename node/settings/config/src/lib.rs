@@ -42,6 +42,7 @@ pub mod review;
 pub mod schema;
 mod secret_file;
 mod sources;
+mod stamps;
 mod stored;
 mod suggestion;
 mod tables;
@@ -59,6 +60,7 @@ pub use private_key::{PrivateKeyError, bundled_certificates, read_private_key};
 pub use problem::{Problem, Severity, TableLocations, TableRef, locate, render};
 pub use secret_file::secret_file_contents;
 pub use sources::{IncludedFile, Sources};
+pub use stamps::FileStamps;
 pub use stored::is_reference;
 pub use tables::{
     admin::AdminConfig,
@@ -113,14 +115,25 @@ pub enum ConfigLoadError {
 /// # Errors
 /// If it cannot be read or has errors.
 pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
-    let sources = Sources::read(path)?;
-    let directory = sources::directory_of(path);
-    let config = parse_own(&sources, directory).map_err(|problems| ConfigLoadError::Invalid {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "compared with the times of files"
+    )]
+    let began = std::time::SystemTime::now();
+    let (sources, paths) = Sources::read_listing(path)?;
+    let mut named = NamedFiles::new();
+    let parsed = parse_own(&sources, sources::directory_of(path), &mut named);
+    let config = parsed.map_err(|problems| ConfigLoadError::Invalid {
         path: path.display().to_string(),
         problems,
     })?;
+    let stamps = paths.map(|paths| {
+        let all = [path.to_owned()].into_iter().chain(paths);
+        FileStamps::of(all.chain(named.into_keys()), began)
+    });
     Ok(Config {
         file: Some(path.to_owned()),
+        stamps: stamps.unwrap_or_default(),
         ..config
     })
 }
@@ -143,16 +156,19 @@ pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
 /// # Errors
 /// All problems found, including at least one [`Severity::Error`].
 pub fn parse(text: &str, directory: &Path) -> Result<Config, Vec<Problem>> {
-    parse_own(&text.to_owned().into(), directory)
+    parse_own(&text.to_owned().into(), directory, &mut NamedFiles::new())
 }
 
 /// Parses a configuration that must be complete in itself, and so has no `stored:` references.
-fn parse_own(sources: &Sources, directory: &Path) -> Result<Config, Vec<Problem>> {
-    let mut files = NamedFiles::new();
+fn parse_own(
+    sources: &Sources,
+    directory: &Path,
+    files: &mut NamedFiles,
+) -> Result<Config, Vec<Problem>> {
     parse_from(
         sources,
         directory,
-        FileSource::Local(&mut files),
+        FileSource::Local(files),
         References::Refused,
         None,
     )

@@ -52,11 +52,16 @@ impl Sources {
     /// # Errors
     /// If a file cannot be read, is not TOML, or has a wrong `include`.
     pub fn read(path: &Path) -> Result<Self, ConfigLoadError> {
+        Self::read_listing(path).map(|(sources, _)| sources)
+    }
+
+    /// Like [`Self::read`], and lists the paths on which the includes depend.
+    pub(crate) fn read_listing(path: &Path) -> Result<(Self, IncludePaths), ConfigLoadError> {
         let file = fs::File::open(path).map_err(|error| ConfigLoadError::Unreadable {
             path: path.display().to_string(),
             error,
         })?;
-        Self::read_from(file, path)
+        Self::follow_includes(file, path)
     }
 
     /// Like [`Self::read`], but the main text comes from `input`. `path` names it in errors, and
@@ -65,12 +70,20 @@ impl Sources {
     /// # Errors
     /// As for [`Self::read`].
     pub fn read_from(input: impl Read, path: &Path) -> Result<Self, ConfigLoadError> {
+        Self::follow_includes(input, path).map(|(sources, _)| sources)
+    }
+
+    fn follow_includes(
+        input: impl Read,
+        path: &Path,
+    ) -> Result<(Self, IncludePaths), ConfigLoadError> {
         let shown = path.display().to_string();
         let mut reader = SourceReader {
             directory: directory_of(path),
             seen: Vec::from_iter(path.canonicalize()),
             bytes: 0,
             included: Vec::new(),
+            paths: Some(Vec::new()),
         };
         let main = reader.text(input).map_err(|error| {
             let path = shown.clone();
@@ -82,7 +95,7 @@ impl Sources {
             ConfigLoadError::Invalid { path, problems }
         })?;
         let included = reader.included;
-        Ok(Self { main, included })
+        Ok((Self { main, included }, reader.paths))
     }
 }
 
@@ -101,6 +114,10 @@ pub(crate) fn directory_of(file: &Path) -> &Path {
     file.parent().unwrap_or(Path::new(""))
 }
 
+/// The included files, and the directories in which patterns match. `None` if a pattern spans
+/// several directories.
+type IncludePaths = Option<Vec<PathBuf>>;
+
 /// The state of [`Sources::read`].
 struct SourceReader<'a> {
     /// The directory of the main file.
@@ -109,6 +126,7 @@ struct SourceReader<'a> {
     seen: Vec<PathBuf>,
     bytes: usize,
     included: Vec<IncludedFile>,
+    paths: IncludePaths,
 }
 
 impl SourceReader<'_> {
@@ -163,6 +181,9 @@ impl SourceReader<'_> {
         let path = self.directory.join(file);
         let unreadable = |e| format!("cannot read {}: {e}", path.display());
         let canonical = path.canonicalize().map_err(unreadable)?;
+        if let Some(paths) = &mut self.paths {
+            paths.push(path.clone());
+        }
         if self.seen.contains(&canonical) {
             return Ok(None);
         }
@@ -173,7 +194,7 @@ impl SourceReader<'_> {
 
     /// The files that a pattern matches, sorted. Its fixed part must exist: a misspelt directory
     /// would otherwise remove all connections in it.
-    fn matching(&self, pattern: &Path) -> Result<Vec<PathBuf>, String> {
+    fn matching(&mut self, pattern: &Path) -> Result<Vec<PathBuf>, String> {
         let is_fixed = |part: &Path| !part.to_string_lossy().contains(['*', '?', '[']);
         let fixed = pattern.ancestors().find(|part| is_fixed(part));
         let fixed = fixed.unwrap_or(Path::new(""));
@@ -181,7 +202,12 @@ impl SourceReader<'_> {
             return Ok(vec![pattern.to_owned()]);
         }
         let base = self.directory.join(fixed);
-        let listed = Path::new(".").join(&base).canonicalize();
+        let listed = Path::new(".").join(&base);
+        match &mut self.paths {
+            Some(paths) if pattern.parent() == Some(fixed) => paths.push(listed.clone()),
+            paths => *paths = None,
+        }
+        let listed = listed.canonicalize();
         let base = listed.map_err(|e| format!("cannot read {}: {e}", base.display()))?;
         let escaped = glob::Pattern::escape(&base.to_string_lossy());
         let whole = Path::new(&escaped).join(pattern.strip_prefix(fixed).unwrap_or(pattern));
