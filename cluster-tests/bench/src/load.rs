@@ -572,7 +572,9 @@ impl<'s> Load<'s> {
                 Ok(Some(Input::Verified(verified.map(Box::new))))
             }
             Question::Revalidate(_) => Ok(Some(Input::Revalidated(Ok(())))),
-            Question::Eap(what) => Ok(Some(Input::Eap(Box::new(what.answer_among(&policy.users))))),
+            Question::Eap(what) => Ok(Some(Input::Eap(Box::new(
+                what.answer_among(|name| policy.users.get(name)),
+            )))),
             Question::Sign {
                 key,
                 scheme,

@@ -442,7 +442,9 @@ fn answer(question: &Question, policy: &Policy) -> Input<'static> {
         Question::Verify(_) => {
             Input::Verified(Err(evergate_ike::certificate::CertificateError::Missing))
         }
-        Question::Eap(question) => Input::Eap(Box::new(question.answer_among(&policy.users))),
+        Question::Eap(question) => Input::Eap(Box::new(
+            question.answer_among(|name| policy.users.get(name)),
+        )),
         Question::Sign { .. } => Input::Signed(None),
         Question::Exists(other) => Input::Exists(*other, false),
         Question::Replacement(_) => Input::Replacement(None),

@@ -54,7 +54,16 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
             lack.is_none()
         });
     };
-    narrow.connections.update(|_| true, restrict);
+    let is_restricted = |connection: &Connection| {
+        let is_changed = |child: &ChildConfig| {
+            let mut narrow = child.clone();
+            narrow_child(&mut narrow, can);
+            narrow != *child || lack(child, can).is_some()
+        };
+        (connection.enable_tcp != EnableTcp::No && !can.has(MemberCapabilities::TCP))
+            || connection.children.iter().any(is_changed)
+    };
+    narrow.connections.update(is_restricted, restrict);
     Arc::new(narrow)
 }
 

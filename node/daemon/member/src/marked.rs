@@ -7,6 +7,7 @@ use evergate_catalog::log;
 use evergate_dns::names;
 use evergate_handle::connect_by_policy;
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
+use evergate_model::selector::SelectorTemplate;
 use evergate_sync::Mutex;
 use futures::{FutureExt, future::select_ok};
 use ipnet::IpNet;
@@ -16,7 +17,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
     sync::{
-        Once,
+        Arc, Once,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
@@ -32,10 +33,10 @@ static MARK: AtomicU32 = AtomicU32::new(0);
 /// Whether callers of the API and of the metrics may come through tunnels.
 static MANAGED_THROUGH_TUNNELS: AtomicBool = AtomicBool::new(false);
 
-/// The networks behind those tunnels whose peers' certificates are checked for revocation.
-static BEHIND_CHECKED_PEERS: Mutex<Vec<IpNet>> = Mutex::new(Vec::new());
+/// The policy in force, if it has networks behind peers whose certificates are checked.
+static CHECKING_POLICY: Mutex<Option<Arc<Policy>>> = Mutex::new(None);
 
-/// How long a connection into one of those networks may take before it is also tried outside the
+/// How long a connection to a host behind such a peer may take before it is also tried outside the
 /// tunnel. This time covers a round trip to another continent.
 const THROUGH_TUNNEL: Duration = Duration::from_millis(500);
 
@@ -92,18 +93,31 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
     evergate_interconnect::connect(host, MARK.load(Ordering::Relaxed), prepare).await
 }
 
-/// Notes which tunnels of a policy need the revocation status of their own peers.
-pub(crate) fn follow_policy(policy: &Policy) {
-    let is_checked = |c: &&Connection| {
-        c.remote_auths()
-            .any(|auth| matches!(auth.certificates(), RemoteAuth::Pubkey { .. }))
-    };
-    let checked = policy.connections.iter().filter(is_checked);
+/// Notes the policy in force, for [`connect_for_revocation`].
+pub(crate) fn follow_policy(policy: &Arc<Policy>) {
+    let mut checked = policy
+        .connections
+        .templates()
+        .filter(|c| has_checked_peers(c));
+    let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
+    let is_checking = checked.any(|c| c.children.iter().flat_map(|c| &c.remote_ts).any(is_fixed));
+    *CHECKING_POLICY.lock() = is_checking.then(|| Arc::clone(policy));
+}
+
+fn has_checked_peers(connection: &Connection) -> bool {
+    let mut auths = connection.remote_auths();
+    auths.any(|auth| matches!(auth.certificates(), RemoteAuth::Pubkey { .. }))
+}
+
+/// The networks behind the tunnels that need the revocation status of their own peers.
+fn behind_checked_peers(policy: &Policy) -> Vec<IpNet> {
+    let checked = policy
+        .connections
+        .with_settings(has_checked_peers)
+        .into_iter();
     let templates = checked.flat_map(|c| &c.children).flat_map(|c| &c.remote_ts);
-    let networks = templates
-        .flat_map(|ts| ts.resolve(&[]))
-        .flat_map(|ts| ts.networks());
-    *(BEHIND_CHECKED_PEERS.lock()) = networks.collect();
+    let selectors = templates.flat_map(|ts| ts.resolve(&[]));
+    selectors.flat_map(|ts| ts.networks()).collect()
 }
 
 /// Connects to a server of CRLs or OCSP, by the routes that the policy gives. Only if the server is
@@ -112,13 +126,14 @@ pub(crate) fn follow_policy(policy: &Policy) {
 /// # Errors
 /// If the host has no address, or none of its addresses answers.
 pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Result<TcpStream> {
-    let networks = (BEHIND_CHECKED_PEERS.lock()).clone();
+    let policy = CHECKING_POLICY.lock().clone();
     let plain = connect_by_policy((host, port));
-    if networks.is_empty() {
+    let Some(policy) = policy else {
         return plain.await;
-    }
+    };
     let outside = async {
         sleep(THROUGH_TUNNEL).await;
+        let networks = behind_checked_peers(&policy);
         let found = resolve(host).await?;
         // A server elsewhere may have been unreachable only because its name server is behind such
         // a tunnel.

@@ -10,7 +10,7 @@ use crate::{
 };
 use evergate_gateway::service::GatewayService;
 use evergate_ike::{
-    policy::{Connection, Policy, StartAction},
+    policy::{Connection, StartAction},
     record::Record,
     sa::Contact,
 };
@@ -20,10 +20,10 @@ use evergate_proto::admin::TrafficState;
 use evergate_tasks::{Task, contained_panics};
 use ipnet::IpNet;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     net::IpAddr,
     ops::{Bound, RangeBounds},
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 use tokio::task::yield_now;
@@ -54,34 +54,6 @@ pub(crate) struct Rounds {
     links: BTreeMap<IpAddr, String>,
     /// The remote networks whose packets get samples of their own.
     suspects: Vec<IpNet>,
-    expected: Expectations,
-}
-
-/// What a policy expects of its peers.
-#[derive(Default)]
-struct Expectations {
-    policy: Weak<Policy>,
-    /// For each connection that is not for devices: its kind, and whether it has `always_up`.
-    sites: HashMap<String, (PeerKind, bool)>,
-    /// Whether peers may come from any address.
-    is_open: bool,
-}
-
-impl Expectations {
-    fn follow(&mut self, policy: &Arc<Policy>) {
-        if self.policy.as_ptr() == Arc::as_ptr(policy) {
-            return;
-        }
-        let all = || policy.connections.iter();
-        let sites = all().filter(|c| peer_kind(c) != PeerKind::Device);
-        *self = Self {
-            policy: Arc::downgrade(policy),
-            sites: sites
-                .map(|c| (c.name.clone(), (peer_kind(c), c.always_up)))
-                .collect(),
-            is_open: all().any(|c| c.remote_addrs.is_empty() && !c.can_call_peer()),
-        };
-    }
 }
 
 impl Rounds {
@@ -120,13 +92,14 @@ impl Rounds {
         let visited = (first, self.after.map_or(Bound::Unbounded, Bound::Included));
 
         let now = Instant::now();
-        self.expected.follow(&policy);
+        let mut templates = policy.connections.templates();
+        let is_open = templates.any(|c| c.remote_addrs.is_empty() && !c.can_call_peer());
         self.losses.forget_old(now);
         Sorter {
             node,
             losses: &mut self.losses,
             now,
-            is_open: self.expected.is_open,
+            is_open,
             sees_all: !is_selective,
             links: &mut self.links,
         }
@@ -185,6 +158,7 @@ impl Rounds {
         node: &RunningMember,
         records: &'r [Arc<Record>],
     ) -> Vec<(&'r Record, Tunnel)> {
+        let policy = node.gateways.parts.policy.load_full();
         let mut tunnels = Vec::with_capacity(records.len());
         for service in node.gateways.all() {
             let own = Vec::from_iter(records.iter().filter(|r| r.gateway == service.gateway));
@@ -194,14 +168,14 @@ impl Rounds {
                     .await;
                 let view = monitor.view.lock();
                 for &record in piece {
-                    let site = self.expected.sites.get(&record.connection);
+                    let site = policy.connection(&record.connection);
                     let site = site.filter(|_| record.peer_vips().is_empty());
-                    let (peer, is_always_up) = site.copied().unwrap_or_default();
+                    let peer = site.map(peer_kind).unwrap_or_default();
                     let mut evidence = Evidence {
                         peer,
                         ..self.evidence(&service, record, contacts.get(&record.id))
                     };
-                    if is_always_up {
+                    if site.is_some_and(|site| site.always_up) {
                         self.echoes.visit(record, &mut evidence);
                     }
                     let before = view.tunnels.get(&record.id);

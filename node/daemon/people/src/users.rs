@@ -168,7 +168,8 @@ pub async fn remove(
 /// If the policy gives a user a group that nothing names, which a partial document does not show.
 pub fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String>, AdminError> {
     let known = groups_in(&policy.connections, &policy.pools, &policy.access);
-    for (name, user) in &policy.users {
+    let changed = || policy.users.difference(&state.policy().users);
+    for (name, user) in changed() {
         let had = state.user_entry(name).map_or(&[][..], |user| &user.groups);
         let new = user.groups.iter().filter(|group| !had.contains(group));
         if let Some(problem) = unknown_group(new, &known) {
@@ -193,7 +194,7 @@ pub fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String>, Admi
             && state.is_barred(name)
             && state.bar(name) != Some(Bar::Suspended)
     };
-    let returning = policy.users.iter().filter(returns).take(MAX_NAMED);
+    let returning = changed().filter(returns).take(MAX_NAMED);
     all.extend(returning.map(|(name, _)| {
         format!(
             "warning: user {name:?} was removed or disabled, and this policy has the user enabled"

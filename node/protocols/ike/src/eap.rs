@@ -11,7 +11,7 @@ use evergate_eap::{
 };
 use evergate_model::{GatewayId, Secret};
 use evergate_sync::Mutex;
-use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
+use std::{fmt, net::SocketAddr, sync::Arc};
 
 /// A question during EAP; answered by [`Input::Eap`](crate::sa::Input::Eap).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,10 +132,10 @@ impl EapAnswer {
 
 impl EapQuestion {
     /// Answers at once, for callers that have these users, no RADIUS and no limit on guesses.
-    pub fn answer_among(&self, users: &BTreeMap<String, User>) -> EapAnswer {
+    pub fn answer_among<'u>(&self, user: impl Fn(&str) -> Option<&'u User>) -> EapAnswer {
         match self {
-            Self::Password(check) => check.run(users.get(&check.user)),
-            Self::User(names) => EapAnswer::user_among(names, |name| users.get(name).cloned()),
+            Self::Password(check) => check.run(user(&check.user)),
+            Self::User(names) => EapAnswer::user_among(names, |name| user(name).cloned()),
             Self::Tls(step) => step.run(),
             Self::Relay(_) => EapAnswer::Relayed(RelayAnswer::Silence),
         }

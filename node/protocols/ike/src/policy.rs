@@ -1,8 +1,8 @@
 //! Policy: connections, children and secrets, in the vocabulary of swanctl.conf.
 //!
 //! These are plain values. `evergate-config` parses them from text and reports error locations.
-//! Connections and pre-shared keys are [`Resources`], which successive versions of a [`Policy`]
-//! share.
+//! Successive versions of a [`Policy`] share their connections and pre-shared keys, which are
+//! [`Resources`], and their users.
 
 mod access;
 mod acme;
@@ -29,6 +29,7 @@ pub use access::*;
 pub use acme::*;
 pub use alerts::AlertPolicy;
 pub use authentication::*;
+pub use chunked_map::ChunkedMap;
 pub use eap::*;
 pub use interfaces::*;
 pub use nat::*;
@@ -36,7 +37,7 @@ pub use pools::*;
 pub use principal::*;
 pub use radius::*;
 pub use redirect::*;
-pub use resources::{Change, IndexKey, Resource, Resources};
+pub use resources::{Change, Difference, IndexKey, Resource, Resources};
 pub use rounds::*;
 pub use routes::common_networks;
 pub use users::*;
@@ -51,7 +52,7 @@ use evergate_model::{
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 /// The name of the virtual gateway with ID 0, which is the one that a standalone member serves.
 pub const DEFAULT_GATEWAY: &str = "default";
@@ -89,8 +90,8 @@ pub struct Policy {
     /// Virtual gateways. If empty, gateway 0 exists implicitly and uses its member's addresses.
     pub gateways: Vec<GatewayConfig>,
     /// The users that the configuration names. Others are added by the administration API.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub users: BTreeMap<String, User>,
+    #[serde(default, skip_serializing_if = "ChunkedMap::is_empty")]
+    pub users: ChunkedMap<String, User>,
     /// Access rules, quotas and the portal.
     #[serde(default, skip_serializing_if = "AccessPolicy::is_empty")]
     pub access: AccessPolicy,
@@ -136,9 +137,20 @@ pub struct ForwardedPorts {
 }
 
 impl Policy {
+    /// The policy without its connections, pre-shared keys and users.
+    #[must_use]
+    pub fn other_tables(&self) -> Self {
+        Self {
+            connections: Resources::default(),
+            secrets: Resources::default(),
+            users: ChunkedMap::default(),
+            ..self.clone()
+        }
+    }
+
     /// Whether the policy names an `updown` program or a route hook.
     pub fn has_hooks(&self) -> bool {
-        let mut children = self.connections.iter().flat_map(|c| &c.children);
+        let mut children = self.connections.templates().flat_map(|c| &c.children);
         self.gateways.iter().any(|g| g.hook.is_some()) || children.any(|c| c.updown.is_some())
     }
 

@@ -1,7 +1,7 @@
 //! The prefixes a policy protects, and the networks this cuts off or exempts.
 
-use crate::policy::{Connection, Policy, Pool};
-use evergate_model::{prefix::PrefixMap, selector::SelectorTemplate};
+use crate::policy::{Connection, Policy, Pool, Resources};
+use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 
 /// Returns the networks of the local selectors, and those that are translated into them.
 fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
-    let children = policy.connections.iter().flat_map(|c| &c.children);
+    let children = policy.connections.templates().flat_map(|c| &c.children);
     let children = children.filter(|c| c.interface.is_none());
     let real = children.clone().flat_map(|c| c.nat.real_networks());
     let networks = children.flat_map(|c| &c.local_ts).flat_map(|t| match t {
@@ -20,56 +20,125 @@ fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
     networks.chain(real).collect()
 }
 
-/// Returns the prefixes a policy protects, and the exceptions.
-fn wanted(policy: &Policy) -> PrefixMap<bool> {
-    // A pool that no connection lists serves the peers that RADIUS sends there.
-    let is_listed = |pool: &Pool| {
-        policy
-            .connections
-            .iter()
-            .any(|c| c.pools.contains(&pool.name))
+/// Returns the networks of the pools that are protected.
+fn pool_networks(policy: &Policy) -> BTreeSet<IpNet> {
+    let is_dynamic = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Dynamic { .. });
+    let routes_pools = |c: &Connection| c.routed_selectors().any(is_dynamic);
+    let templates = policy.connections.templates();
+    let is_protected = |pool: &&Pool| {
+        let mut users = templates.clone().filter(|c| c.pools.contains(&pool.name));
+        // A pool that no connection lists serves the peers that RADIUS sends there.
+        users.clone().next().is_none() || users.any(routes_pools)
     };
-    let unlisted = policy.pools.iter().filter(|pool| !is_listed(pool));
-    let mut protected: BTreeSet<IpNet> = unlisted.flat_map(Pool::networks).collect();
-    for connection in &policy.connections {
-        for child in connection.children.iter().filter(|c| c.interface.is_none()) {
-            for template in &child.remote_ts {
-                match template {
-                    SelectorTemplate::Fixed(ts) => protected.extend(ts.networks()),
-                    SelectorTemplate::Dynamic { .. } => {
-                        protected.extend(dynamic(policy, connection))
-                    }
-                }
-            }
-        }
-    }
-    let mut wanted: PrefixMap<bool> = protected.into_iter().map(|net| (net, false)).collect();
-    // Our own networks are an exception where the peer's side contains them, as in 0.0.0.0/0.
-    let exceptions: Vec<IpNet> = own_networks(policy)
-        .into_iter()
-        .filter(|net| wanted.get(*net).is_none() && wanted.around(*net).next().is_some())
-        .collect();
-    for net in exceptions {
-        wanted.insert(net, true);
-    }
-    wanted
+    let pools = policy.pools.iter().filter(is_protected);
+    pools.flat_map(Pool::networks).collect()
 }
 
-/// The prefixes a policy protects regardless of SAs. A flag marks exceptions from a wider prefix.
-#[derive(Debug, Default)]
-pub struct ProtectedPrefixes(pub PrefixMap<bool>);
+impl Connection {
+    /// The remote selectors of the children that have no interface.
+    fn routed_selectors(&self) -> impl Iterator<Item = &SelectorTemplate> {
+        let children = self.children.iter().filter(|c| c.interface.is_none());
+        children.flat_map(|child| &child.remote_ts)
+    }
+
+    /// The networks that this connection protects, apart from its pools. Without pools, `dynamic`
+    /// is the peer's outer address, if that is known.
+    pub(crate) fn site_networks(&self) -> Vec<IpNet> {
+        let networks = self.routed_selectors().flat_map(|template| match template {
+            SelectorTemplate::Fixed(ts) => ts.networks(),
+            SelectorTemplate::Dynamic { .. } if self.pools.is_empty() => {
+                self.remote_hosts().map(IpNet::from).collect()
+            }
+            SelectorTemplate::Dynamic { .. } => Vec::new(),
+        });
+        networks.collect()
+    }
+}
+
+/// The prefixes a policy protects regardless of SAs, and the exceptions from them. The networks of
+/// sites are not copied, but looked up in the index of the connections.
+#[derive(Clone, Debug, Default)]
+pub struct ProtectedPrefixes {
+    connections: Resources<Connection>,
+    pools: BTreeSet<IpNet>,
+    /// Our own networks. They are exceptions where the peer's side contains them, as in 0.0.0.0/0.
+    own: BTreeSet<IpNet>,
+    /// The prefix lengths of all these networks, each with whether the network is IPv4.
+    lengths: BTreeSet<(bool, u8)>,
+}
 
 impl ProtectedPrefixes {
     /// The prefixes that this policy protects.
     pub fn of(policy: &Policy) -> Self {
-        Self(wanted(policy))
+        let pools = pool_networks(policy);
+        let own = own_networks(policy);
+        let length = |net: &IpNet| (net.addr().is_ipv4(), net.prefix_len());
+        let mut lengths = BTreeSet::from_iter(pools.iter().chain(&own).map(length));
+        for is_ipv4 in [true, false] {
+            let of_sites = policy.connections.protected_lengths(is_ipv4);
+            lengths.extend(of_sites.map(|length| (is_ipv4, length)));
+        }
+        Self {
+            connections: policy.connections.clone(),
+            pools,
+            own,
+            lengths,
+        }
+    }
+
+    fn is_listed(&self, net: IpNet) -> bool {
+        self.pools.contains(&net) || self.connections.protects(net)
+    }
+
+    /// The networks that contain this one and may have an entry, the narrowest first.
+    fn around(&self, net: IpNet) -> impl Iterator<Item = IpNet> {
+        let is_ipv4 = net.addr().is_ipv4();
+        let lengths = self
+            .lengths
+            .range((is_ipv4, 0)..=(is_ipv4, net.prefix_len()));
+        let wider = move |(_, length): &(bool, u8)| IpNet::new(net.addr(), *length).ok();
+        lengths.rev().filter_map(wider).map(|wider| wider.trunc())
+    }
+
+    /// Whether the entry of this very prefix is an exception; `None` if it has no entry.
+    pub fn get(&self, net: IpNet) -> Option<bool> {
+        if self.is_listed(net) {
+            return Some(false);
+        }
+        (self.own.contains(&net) && self.around(net).any(|wider| self.is_listed(wider)))
+            .then_some(true)
+    }
+
+    /// The narrowest entry that contains a network, and whether it is an exception.
+    fn narrowest(&self, net: IpNet) -> Option<(IpNet, bool)> {
+        self.around(net).find_map(|at| Some((at, self.get(at)?)))
     }
 
     /// Whether the whole network is protected rather than exempt.
     pub fn has(&self, net: IpNet) -> bool {
-        // The narrowest prefix that contains it decides.
-        let narrowest = self.0.around(net).next();
-        narrowest.is_some_and(|(_, bypass)| !bypass)
+        self.narrowest(net).is_some_and(|(_, bypass)| !bypass)
+    }
+
+    /// All entries, each with whether it is an exception.
+    pub fn entries(&self) -> BTreeMap<IpNet, bool> {
+        let of_sites = self.connections.iter().flat_map(Connection::site_networks);
+        let listed = of_sites.chain(self.pools.iter().copied());
+        let own = self
+            .own
+            .iter()
+            .filter_map(|net| Some((*net, self.get(*net)?)));
+        listed.map(|net| (net, false)).chain(own).collect()
+    }
+
+    /// The prefixes whose [entries](Self::get) differ in a later version of the policy.
+    pub fn changed_in(&self, later: &Self) -> BTreeSet<IpNet> {
+        let connections = self.connections.difference(&later.connections);
+        let of_sites = connections.entries().flat_map(Connection::site_networks);
+        let pools = self.pools.symmetric_difference(&later.pools);
+        let others = pools.chain(self.own.union(&later.own)).copied();
+        let candidates = of_sites.chain(others);
+        let changed = candidates.filter(|net| self.get(*net) != later.get(*net));
+        changed.collect()
     }
 }
 
@@ -80,15 +149,20 @@ pub const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
 /// peers whose address the policy does not give.
 pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
     let protected = ProtectedPrefixes::of(policy);
-    let peers = policy.connections.iter().flat_map(|connection| {
-        let narrow = connection
-            .remote_addrs
-            .iter()
-            .filter(|net| net.prefix_len() > 0);
-        let hosts: Vec<IpAddr> = narrow.filter_map(|net| net.hosts().next()).collect();
-        let is_open = hosts.is_empty() || !connection.remote_names.is_empty();
-        hosts.into_iter().chain(is_open.then_some(ANYBODY))
-    });
+    let connections = &policy.connections;
+    let addressed = connections.with_settings(|c| !c.remote_addrs.is_empty());
+    let peers = connections
+        .templates()
+        .chain(addressed)
+        .flat_map(|connection| {
+            let narrow = connection
+                .remote_addrs
+                .iter()
+                .filter(|net| net.prefix_len() > 0);
+            let hosts: Vec<IpAddr> = narrow.filter_map(|net| net.hosts().next()).collect();
+            let is_open = hosts.is_empty() || !connection.remote_names.is_empty();
+            hosts.into_iter().chain(is_open.then_some(ANYBODY))
+        });
     peers
         .filter(|peer| peer.is_ipv4() && protected.has((*peer).into()))
         .collect()
@@ -99,7 +173,7 @@ pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
 pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     let protected = ProtectedPrefixes::of(policy);
     // A network that is listed explicitly is protected on purpose.
-    let is_cut_off = |net: &&IpNet| protected.has(**net) && protected.0.get(**net).is_none();
+    let is_cut_off = |net: &&IpNet| protected.has(**net) && protected.get(**net).is_none();
     let say = |net: &IpNet| {
         format!(
             "{net} is on a link of this host, but is reached through tunnels only, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
@@ -113,8 +187,7 @@ pub fn excepted(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<String> {
     let protected = ProtectedPrefixes::of(policy);
     let mut within: BTreeMap<IpNet, Vec<String>> = BTreeMap::new();
     for member in members {
-        let narrowest = protected.0.around(IpNet::from(*member)).next();
-        if let Some((net, false)) = narrowest {
+        if let Some((net, false)) = protected.narrowest(IpNet::from(*member)) {
             within.entry(net).or_default().push(member.to_string());
         }
     }
@@ -125,22 +198,4 @@ pub fn excepted(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<String> {
         )
     };
     within.into_iter().map(say).collect()
-}
-
-/// Expands a remote `dynamic` selector: the connection's pools, or else the peer's outer address if
-/// known.
-fn dynamic(policy: &Policy, connection: &Connection) -> Vec<IpNet> {
-    let pools = policy
-        .pools
-        .iter()
-        .filter(|p| connection.pools.contains(&p.name));
-    let leased: Vec<IpNet> = pools.flat_map(Pool::networks).collect();
-    if connection.pools.is_empty() {
-        let hosts = connection.remote_addrs.iter();
-        return hosts
-            .filter(|n| n.prefix_len() == n.max_prefix_len())
-            .copied()
-            .collect();
-    }
-    leased
 }

@@ -3,7 +3,7 @@
 use crate::document;
 use evergate_ike::policy::{Change, Connection, Policy, Resource, Resources, SharedSecret, User};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// The steps that turn one policy into another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,27 +18,6 @@ pub(crate) enum Step {
     User(String, Option<User>),
     /// Replaces all other tables. This policy has no connections, secrets or users.
     Rest(Arc<Policy>),
-}
-
-/// A policy without the tables that have steps of their own.
-fn rest_of(policy: &Policy) -> Policy {
-    Policy {
-        connections: Resources::default(),
-        secrets: Resources::default(),
-        users: BTreeMap::new(),
-        ppks: policy.ppks.clone(),
-        private_keys: policy.private_keys.clone(),
-        acme: policy.acme.clone(),
-        authorities: policy.authorities.clone(),
-        former_authorities: policy.former_authorities.clone(),
-        pools: policy.pools.clone(),
-        interfaces: policy.interfaces.clone(),
-        retransmit: policy.retransmit,
-        radius: policy.radius.clone(),
-        gateways: policy.gateways.clone(),
-        access: policy.access.clone(),
-        alerts: policy.alerts.clone(),
-    }
 }
 
 /// The choice among the patches that lead to the same order of resources.
@@ -66,18 +45,16 @@ impl Patch {
         let secrets = form.changes(&before.secrets, &after.secrets);
         let mut steps = Vec::from_iter(connections.into_iter().map(Step::Connection));
         steps.extend(secrets.into_iter().map(Step::Secret));
-        for name in before.users.keys() {
+        for (name, _) in before.users.difference(&after.users) {
             if !after.users.contains_key(name) {
                 steps.push(Step::User(name.clone(), None));
             }
         }
-        for (name, user) in &after.users {
-            if before.users.get(name) != Some(user) {
-                steps.push(Step::User(name.clone(), Some(user.clone())));
-            }
+        for (name, user) in after.users.difference(&before.users) {
+            steps.push(Step::User(name.clone(), Some(user.clone())));
         }
-        let rest = rest_of(after);
-        if rest != rest_of(before) {
+        let rest = after.other_tables();
+        if rest != before.other_tables() {
             steps.push(Step::Rest(Arc::new(rest)));
         }
         Self(steps)
@@ -108,9 +85,7 @@ impl Patch {
             match step {
                 Step::Connection(change) => policy.connections.apply(change),
                 Step::Secret(change) => policy.secrets.apply(change),
-                Step::User(name, Some(user)) => {
-                    drop(policy.users.insert(name.clone(), user.clone()))
-                }
+                Step::User(name, Some(user)) => policy.users.insert(name.clone(), user.clone()),
                 Step::User(name, None) => drop(policy.users.remove(name)),
                 Step::Rest(rest) => {
                     policy = Policy {

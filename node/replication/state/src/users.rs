@@ -11,6 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     iter,
     ops::Bound,
+    sync::Arc,
 };
 
 /// The entry that stands for a user who was removed, or has expired.
@@ -131,23 +132,32 @@ impl State {
             name.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         );
-        let configured = self.policy().users.range::<str, _>(range);
+        let configured = self.policy().users.iter_from(name.unwrap_or_default());
+        let after = name.map(str::to_owned);
+        let configured = configured.skip_while(move |(own, _)| after.as_ref() == Some(*own));
         let added = self.body.users.range::<str, _>(range);
         let removed = self.body.bars.removed.range::<str, _>(range);
         let removed = removed.map(|name| (name, &REMOVED));
         merged(merged(configured, added), removed)
     }
 
-    /// The effect of a new policy on each user who has an entry under it.
+    /// The effect of a new policy on the users who have an entry under it. Users on whom it has no
+    /// effect may be missing.
     pub fn access_under<'a>(
         &'a self,
         policy: &'a Policy,
     ) -> impl Iterator<Item = (&'a String, &'a User, AccessShift<'a>)> {
         let present = self.policy();
         let change = AccessChange::new(present, policy);
-        let added = self.body.users.iter();
-        let added = added.filter(move |(name, _)| !present.users.contains_key(*name));
-        merged(policy.users.iter(), added).map(move |(name, user)| {
+        let users: Vec<_> = match change.is_empty() {
+            true => policy.users.difference(&present.users).collect(),
+            false => {
+                let added = self.body.users.iter();
+                let added = added.filter(|(name, _)| !present.users.contains_key(*name));
+                merged(policy.users.iter(), added).collect()
+            }
+        };
+        users.into_iter().map(move |(name, user)| {
             let had = self.user_entry(name).unwrap_or(user);
             (name, user, change.of_user(name, &had.groups, &user.groups))
         })
@@ -160,8 +170,7 @@ impl State {
         for (name, user, shift) in self.access_under(policy) {
             bars.follow(name, user, shift);
         }
-        let present = self.policy().users.keys();
-        for name in present.filter(|name| !policy.users.contains_key(*name)) {
+        for name in only_in(self.policy(), policy) {
             bars.remove(name);
         }
         bars
@@ -180,16 +189,16 @@ impl State {
 
     /// Makes the users and their bars ready for a new policy.
     pub(crate) fn bar_users_for(&mut self, policy: &Policy) -> Result<(), Refusal> {
-        if self.body.bars.is_full() && policy.users.keys().any(|n| self.user(n).is_none()) {
+        let present = Arc::clone(self.policy());
+        if self.body.bars.is_full() && only_in(policy, &present).any(|n| self.user(n).is_none()) {
             return Err(Refusal::Limit("removed users"));
         }
-        for name in policy.users.keys() {
+        for name in only_in(policy, &present) {
             self.release_removed(name);
         }
         self.body.people.follow_policy(&policy.access);
         self.body.bars = self.bars_under(policy);
-        let present = self.body.revisions.current.policy.users.keys();
-        for name in present.filter(|name| !policy.users.contains_key(*name)) {
+        for name in only_in(&present, policy) {
             // The entry that was hidden would otherwise admit the user again.
             let hidden = self.body.users.remove(name);
             self.body.people.close(name);
@@ -264,6 +273,12 @@ impl State {
         self.body.user_changes += 1;
         Outcome::Applied
     }
+}
+
+/// The names of the users that one policy has, and the other lacks.
+fn only_in<'a>(policy: &'a Policy, other: &'a Policy) -> impl Iterator<Item = &'a String> {
+    let names = policy.users.difference(&other.users).map(|(name, _)| name);
+    names.filter(|name| !other.users.contains_key(*name))
 }
 
 /// Merges two sequences that are ordered by name. If both have a name, the item of the first

@@ -70,8 +70,7 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
     };
     // Connections come first, because they matter most and a summary may be cut.
     for &table in PolicyTable::ALL.iter().rev() {
-        let old = table.entries(before);
-        let new = table.entries(after);
+        let ([old, new], is_reordered) = table.differing(before, after);
         let old_by_name: HashMap<&str, Entry<'_>> = old.iter().copied().collect();
         let new_names: HashSet<&str> = new.iter().map(|(name, _)| *name).collect();
         for (name, entry) in &new {
@@ -90,7 +89,7 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
         }
         // The order matters, because entries are tried in order.
         let names = new.iter().map(|(name, _)| *name);
-        if names.filter(|name| old_by_name.contains_key(name)).ne(kept) {
+        if is_reordered || names.filter(|name| old_by_name.contains_key(name)).ne(kept) {
             add(
                 ChangeKind::Changed,
                 &format!("order of [{}]", table.key()),

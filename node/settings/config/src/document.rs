@@ -242,7 +242,7 @@ impl Validator<'_> {
             retransmit: retransmit.unwrap_or_default(),
             alerts: file.alerts.map(|t| self.alerts(t)).unwrap_or_default(),
             gateways,
-            users,
+            users: users.into_iter().collect(),
             access: AccessPolicy {
                 rules: self.access_rules(file.access).into(),
                 quotas: self.quotas(file.quotas),

@@ -15,11 +15,7 @@ use crate::{
 };
 use evergate_ike::policy::{Change, Policy, Resource, Resources, user_name};
 use evergate_model::UnixMillis;
-use std::{
-    collections::{BTreeSet, HashSet},
-    fmt,
-    path::Path,
-};
+use std::{collections::BTreeSet, fmt, path::Path};
 use toml::{Table, Value, de::DeTable};
 
 /// A change of one entry.
@@ -125,10 +121,7 @@ impl EntryEdit {
             }
             None => self.validate(&edits, present)?,
         };
-        let earlier = review::change(present, now).into_iter();
-        let earlier: HashSet<String> = earlier.map(|concern| concern.text).collect();
-        let mut concerns = review::change(&policy, now);
-        concerns.retain(|concern| !earlier.contains(&concern.text));
+        let concerns = review::caused(present, &policy, now);
         // A secret that is in use may be deleted, because that is how access is withdrawn.
         if let (PolicyTable::Radius, Edit::Delete) = (self.table, &self.edit)
             && let Some(used) = concerns.iter().find(|c| c.severity == Severity::Error)
@@ -290,39 +283,40 @@ fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
         .flat_map(|edit| [&edit.name].into_iter().chain(&edit.before));
     let names: BTreeSet<&str> = names.map(String::as_str).collect();
     let logins = present.connections.logins().map(|c| c.name.as_str());
-    let connections: BTreeSet<&str> = logins.chain(names.iter().copied()).collect();
-    let mut excerpt = Policy {
-        connections: selected(&present.connections, &connections),
-        secrets: selected(&present.secrets, &names),
-        ..present.clone()
-    };
-    let users = Vec::from_iter(names.iter().filter_map(|name| user_name(name)));
-    let edits_users = edits.iter().any(|edit| edit.table == PolicyTable::Users);
-    excerpt
-        .users
-        .retain(|name, user| edits_users && (users.contains(name) || !user.addresses.is_empty()));
-    // The settings may refer to the key or certificate of any other entry.
-    let mut exporter = Exporter::new(&excerpt, Defaults::Omitted);
-    exporter.document();
+    let connections = logins.chain(names.iter().copied());
     let settings = edits.iter().filter_map(|edit| match &edit.edit {
         Edit::Create(settings) | Edit::Replace(settings) | Edit::Update { settings, .. } => {
             Some(settings)
         }
         Edit::Delete => None,
     });
+    let mut users = Vec::new();
+    if edits.iter().any(|edit| edit.table == PolicyTable::Users) {
+        users.extend(names.iter().filter_map(|name| user_name(name)));
+        if settings
+            .clone()
+            .any(|table| table.contains_key("addresses"))
+        {
+            let fixed = present
+                .users
+                .iter()
+                .filter(|(_, u)| !u.addresses.is_empty());
+            users.extend(fixed.map(|(name, _)| name.clone()));
+        }
+    }
+    let entry = |name: String| present.users.get(&name).map(|user| (name, user.clone()));
+    let excerpt = Policy {
+        connections: present.connections.selected(connections),
+        secrets: present.secrets.selected(names.iter().copied()),
+        users: users.into_iter().filter_map(entry).collect(),
+        ..present.clone()
+    };
+    // The settings may refer to the key or certificate of any other entry.
+    let mut exporter = Exporter::new(&excerpt, Defaults::Omitted);
+    exporter.document();
     let mut values = settings.flat_map(Table::values);
     let is_complete = values.all(|value| is_resolved(value, &exporter.stored));
     is_complete.then_some(excerpt)
-}
-
-/// The entries of these names, in the order of the table.
-fn selected<T: Resource>(all: &Resources<T>, names: &BTreeSet<&str>) -> Resources<T> {
-    let mut found = Vec::from_iter(names.iter().filter_map(|name| all.get(name)));
-    found.sort_by(|a, b| {
-        all.precedes(b.name(), a.name())
-            .cmp(&all.precedes(a.name(), b.name()))
-    });
-    found.into_iter().cloned().collect()
 }
 
 /// Whether all references in a value are among the `stored` ones.
@@ -344,10 +338,12 @@ fn merged(present: &Policy, excerpt: &Policy, edited: Policy, edits: &[&EntryEdi
             .filter(move |edit| edit.table == table)
     };
     let mut users = present.users.clone();
-    for name in excerpt.users.keys() {
+    for (name, _) in excerpt.users.difference(&edited.users) {
         users.remove(name);
     }
-    users.extend(edited.users);
+    for (name, user) in edited.users.difference(&excerpt.users) {
+        users.insert(name.clone(), user.clone());
+    }
     let connections = excerpt.connections.changes_to(&edited.connections);
     let secrets = excerpt.secrets.changes_to(&edited.secrets);
     Policy {

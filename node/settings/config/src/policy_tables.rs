@@ -174,6 +174,46 @@ impl PolicyTable {
         }
     }
 
+    /// The entries of this table in two policies, without most of those that are the same in both,
+    /// and whether entries that are left out have another order.
+    pub(crate) fn differing<'p>(
+        self,
+        before: &'p Policy,
+        after: &'p Policy,
+    ) -> ([Vec<(&'p str, Entry<'p>)>; 2], bool) {
+        let versions = [(before, after), (after, before)];
+        match self {
+            Self::Connections => {
+                let found = before.connections.difference(&after.connections);
+                let entry = |c: &'p Connection| (&c.name[..], Entry::Connection(c));
+                let entries =
+                    [found.old, found.new].map(|all| all.into_iter().map(entry).collect());
+                (entries, found.is_reordered)
+            }
+            Self::Secrets => {
+                let found = before.secrets.difference(&after.secrets);
+                let entries = [(before, found.old), (after, found.new)].map(|(policy, shared)| {
+                    let shared = shared
+                        .into_iter()
+                        .map(|s| (&s.name[..], Entry::SharedSecret(s)));
+                    let private = policy.private_keys.iter();
+                    shared
+                        .chain(private.map(|k| (&k.name[..], Entry::PrivateKey(k))))
+                        .collect()
+                });
+                (entries, found.is_reordered)
+            }
+            Self::Users => {
+                let entry = |(name, user): (&'p String, _)| (&name[..], Entry::User(name, user));
+                let differing = |(own, other): (&'p Policy, &'p Policy)| {
+                    own.users.difference(&other.users).map(entry).collect()
+                };
+                (versions.map(differing), false)
+            }
+            _ => (versions.map(|(policy, _)| self.entries(policy)), false),
+        }
+    }
+
     /// The entries of this table as a file has them, in order: all, or `only` the one of this name.
     /// Secrets and the contents of files are replaced by `stored:` references.
     pub fn export(
@@ -220,6 +260,10 @@ impl PolicyTable {
             Self::Secrets => {
                 let shared = policy.secrets.get(name).map(Entry::SharedSecret);
                 shared.or_else(|| policy.private_key(name).map(Entry::PrivateKey))
+            }
+            Self::Users => {
+                let (found, user) = policy.users.iter_from(name).next()?;
+                (found == name).then_some(Entry::User(found, user))
             }
             _ => {
                 let mut all = self.entries(policy).into_iter();

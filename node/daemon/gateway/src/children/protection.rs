@@ -49,6 +49,8 @@ struct TrackerState {
     seen: u64,
     /// Whether a policy was set. Until then, a previous process's protection stays in place.
     begun: bool,
+    /// Whether the data plane has accepted the last policy, so that the next can be a difference.
+    is_applied: bool,
     /// Reference count per prefix, whether or not the policy covers it.
     held: BTreeMap<IpNet, u32>,
 }
@@ -64,22 +66,31 @@ impl PrefixTracker {
     /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &ReplicatedLog) {
         let mut inner = self.inner.lock();
-        inner.policy = ProtectedPrefixes::of(policy);
+        let former = std::mem::replace(&mut inner.policy, ProtectedPrefixes::of(policy));
+        let interfaces: Vec<InterfaceSpec> = policy.interfaces.iter().map(spec).collect();
+        if inner.is_applied
+            && interfaces == inner.interfaces
+            && let Some(more) = inner.added_since(&former)
+        {
+            inner.is_applied = more.is_empty() || report(plane.protect_more(&more));
+            apply(plane, inner.update_fixed(log.read(fixed)));
+            return;
+        }
         inner.begun = true;
         let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
         inner.seen = seen;
         inner.update_all(needs(all));
         inner.update_fixed(log.read(fixed));
-        let interfaces: Vec<InterfaceSpec> = policy.interfaces.iter().map(spec).collect();
         // A network must stay protected while it moves from an interface to a protected prefix, or
         // back.
         let before = std::mem::replace(&mut inner.interfaces, interfaces);
         let meanwhile = still_closed(&before, &inner.interfaces);
-        report(plane.set_interfaces(&meanwhile));
-        report(plane.protect(inner.all()));
+        let mut is_applied = report(plane.set_interfaces(&meanwhile));
+        is_applied &= report(plane.protect(inner.all()));
         if meanwhile != inner.interfaces {
-            report(plane.set_interfaces(&inner.interfaces));
+            is_applied &= report(plane.set_interfaces(&inner.interfaces));
         }
+        inner.is_applied = is_applied;
     }
 
     /// Exempts the members' addresses, regardless of policy and SAs.
@@ -238,6 +249,20 @@ impl TrackerState {
         self.policy.has(*net)
     }
 
+    /// The entries that the policy has gained since an earlier one. `None` if that is not all: if
+    /// it has lost an entry or gained an exception, or now covers the prefix of an SA or a member.
+    fn added_since(&self, former: &ProtectedPrefixes) -> Option<Vec<ProtectedPrefix>> {
+        let added = |net: IpNet| {
+            let mut held = self.held.range(net..).map(|(held, _)| held);
+            let is_plain = (former.get(net), self.policy.get(net)) == (None, Some(false))
+                && held.next().is_none_or(|held| !net.contains(held))
+                && !self.members.contains(&net);
+            is_plain.then(|| entry(net, false))
+        };
+        let changed = former.changed_in(&self.policy);
+        changed.into_iter().map(added).collect()
+    }
+
     /// Whether an SA holding this prefix makes no difference to the data plane.
     fn is_settled(&self, net: &IpNet) -> bool {
         self.covered(net) || self.members.contains(net)
@@ -258,9 +283,9 @@ impl TrackerState {
             return;
         }
         self.held.remove(&prefix);
-        match self.policy.0.get(prefix) {
+        match self.policy.get(prefix) {
             _ if self.is_settled(&prefix) => {}
-            Some(bypass) => released.again.push(entry(prefix, *bypass)),
+            Some(bypass) => released.again.push(entry(prefix, bypass)),
             None => released.gone.push(prefix),
         }
     }
@@ -355,10 +380,10 @@ impl TrackerState {
     fn all(&self) -> Vec<ProtectedPrefix> {
         let policy = self
             .policy
-            .0
-            .iter()
+            .entries()
+            .into_iter()
             .filter(|(prefix, _)| !self.members.contains(prefix))
-            .map(|(prefix, bypass)| entry(prefix, *bypass));
+            .map(|(prefix, bypass)| entry(prefix, bypass));
         let held = self.held.keys().filter(|prefix| !self.is_settled(prefix));
         let members = self.members.iter().map(|member| entry(*member, true));
         policy
@@ -376,13 +401,15 @@ fn entry(prefix: IpNet, bypass: bool) -> ProtectedPrefix {
     }
 }
 
-fn report(done: Result<(), PlaneError>) {
-    if let Err(e) = done {
+/// Logs a failure. Returns whether there was none.
+fn report(done: Result<(), PlaneError>) -> bool {
+    if let Err(e) = &done {
         log!(
             ProtectFailed,
             "cannot set up routes of protected prefixes: {e}"
         );
     }
+    done.is_ok()
 }
 
 #[cfg(test)]
@@ -524,6 +551,36 @@ mod tests {
     }
 
     #[test]
+    fn only_a_plain_addition_is_applied_as_a_difference() {
+        let of = |remote: &str| {
+            let text = format!(
+                "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = [{remote}]"
+            );
+            ProtectedPrefixes::of(&policy(&text))
+        };
+        let former = of("'10.2.0.0/16'");
+        let added = |remote: &str| {
+            let mut inner = TrackerState {
+                policy: former.clone(),
+                members: ["10.77.0.11/32".parse().unwrap()].into(),
+                ..TrackerState::default()
+            };
+            inner.hold(1, &[range("10.4.0.9", "10.4.0.9")]);
+            inner.policy = of(remote);
+            inner.added_since(&former).map(|more| text(&more).concat())
+        };
+        assert_eq!(added("'10.2.0.0/16'").unwrap(), "");
+        assert_eq!(
+            added("'10.2.0.0/16', '10.3.0.0/16'").unwrap(),
+            "10.3.0.0/16"
+        );
+        assert_eq!(added("'10.3.0.0/16'"), None, "a removal");
+        assert_eq!(added("'10.2.0.0/16', '10.0.0.0/15'"), None, "an exception");
+        assert_eq!(added("'10.2.0.0/16', '10.4.0.0/16'"), None, "an SA's");
+        assert_eq!(added("'10.2.0.0/16', '10.77.0.11'"), None, "a member's");
+    }
+
+    #[test]
     fn members_stay_reachable_whatever_is_protected() {
         let p = policy(
             "[connections.a.children.x]\nremote_ts = ['0.0.0.0/0']\n[secrets.s]\nsecret = 'k'",
@@ -535,7 +592,8 @@ mod tests {
             ..TrackerState::default()
         };
         assert_eq!(text(&inner.all()), ["0.0.0.0/0", "!10.77.0.11/32"]);
-        inner.policy = ProtectedPrefixes([(member, false)].into_iter().collect());
+        let p = policy("[connections.a.children.x]\nremote_ts = ['10.77.0.11']");
+        inner.policy = ProtectedPrefixes::of(&p);
         let this = range("10.77.0.11", "10.77.0.11");
         assert!(inner.hold(1, &[this]).is_empty());
         assert_eq!(text(&inner.all()), ["!10.77.0.11/32"]);

@@ -8,7 +8,7 @@ use evergate_host::{
     pool_rules::PoolTreatment,
     tunnel_nat::{Appearance, TunnelTranslation},
 };
-use evergate_ike::policy::{Policy, Pool};
+use evergate_ike::policy::{Connection, Policy, Pool};
 use evergate_model::{GatewayId, selector::SelectorTemplate};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +77,7 @@ pub(super) fn gateway_sources(
 /// The networks that local selectors name, as their hosts know them. A full tunnel names none.
 pub(super) fn protected(policy: &Policy) -> Vec<IpNet> {
     let mut all = BTreeSet::new();
-    let children = policy.connections.iter().flat_map(|c| &c.children);
+    let children = policy.connections.templates().flat_map(|c| &c.children);
     // Children without remote selectors are exceptions.
     for child in children.filter(|child| !child.remote_ts.is_empty()) {
         all.extend(
@@ -95,7 +95,9 @@ pub(super) fn protected(policy: &Policy) -> Vec<IpNet> {
 /// a Child SA; then `netmap` comes before `snat`, and a narrower real network before a wider one.
 pub(super) fn translations(policy: &Policy, tun: &str, ports: PortRange) -> Vec<TunnelTranslation> {
     let mut all = Vec::new();
-    let children = policy.connections.iter().flat_map(|c| &c.children);
+    let translates = |c: &Connection| c.children.iter().any(|child| !child.nat.is_empty());
+    let connections = policy.connections.with_settings(translates).into_iter();
+    let children = connections.flat_map(|c| &c.children);
     for child in children.filter(|child| !child.nat.is_empty()) {
         let mapped = child.nat.netmap.iter().rev();
         let mapped = mapped.map(|(real, to)| (*real, Appearance::Prefix(*to)));

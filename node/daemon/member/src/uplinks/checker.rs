@@ -317,16 +317,21 @@ fn link_of<'l>(
 
 /// Returns some of the peers that may use an outer address. All members choose the same peers.
 fn peers(policy: &Policy, outer: IpAddr) -> Vec<IpAddr> {
-    let may_use = |c: &&Connection| {
+    let may_use = |c: &Connection| {
         c.local_addrs.is_empty() || c.local_addrs.iter().any(|net| net.contains(&outer))
     };
-    let connections = || policy.connections.iter().filter(may_use);
-    let is_anywhere = connections().any(|c| c.remote_hosts().next().is_none());
+    let has_host = |c: &Connection| c.remote_hosts().next().is_some();
+    let connections = &policy.connections;
+    let is_anywhere = connections.templates().any(|c| may_use(c) && !has_host(c));
+    let known = connections.with_settings(|c| may_use(c) && has_host(c));
     let unknown = ANYBODY.into_iter().filter(|_| is_anywhere);
-    let all = unknown.chain(connections().flat_map(|c| c.remote_hosts()));
+    let all = unknown.chain(known.into_iter().flat_map(Connection::remote_hosts));
     let mut peers = Vec::new();
     for peer in all.filter(|peer| peer.is_ipv4() == outer.is_ipv4()) {
-        if peers.len() < PEERS && !peers.contains(&peer) {
+        if peers.len() == PEERS {
+            break;
+        }
+        if !peers.contains(&peer) {
             peers.push(peer);
         }
     }

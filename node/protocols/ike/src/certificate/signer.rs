@@ -264,7 +264,10 @@ impl PeerChain {
 impl Policy {
     /// The CAs of the policy and those that its connections name, some of them more than once.
     fn all_authorities(&self) -> impl Iterator<Item = &Authority> {
-        let auths = self.connections.iter().flat_map(Connection::remote_auths);
+        let auths = self
+            .connections
+            .templates()
+            .flat_map(Connection::remote_auths);
         let named = auths.flat_map(|auth| match auth.certificates() {
             RemoteAuth::Pubkey { authorities, .. } => &authorities[..],
             RemoteAuth::Psk | RemoteAuth::Eap(_) => &[],

@@ -4,6 +4,9 @@
 //! Connections are indexed by the peer's identity, or else by its addresses. Only those that have
 //! an identity pattern and cover the peer's address are tried one by one, as are the secrets that
 //! have a pattern.
+//!
+//! Connections are also grouped by [template](Resources::templates), so that a question about their
+//! settings is asked once for all sites that are alike.
 
 use super::{
     Connection, IndexKey, Policy, RemoteAuth, Resource, Resources, SharedSecret, StartAction,
@@ -14,9 +17,12 @@ use crate::{
     identity::{IdPattern, Identity},
     protected_prefixes::ANYBODY,
 };
-use evergate_model::Secret;
+use evergate_model::{Secret, selector::SelectorTemplate};
 use ipnet::IpNet;
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    mem::take,
+    net::{IpAddr, SocketAddr},
+};
 
 /// A network of remote addresses; `None` for any address.
 type Peers = Option<IpNet>;
@@ -36,6 +42,12 @@ enum Key<'a> {
     Pattern(&'a IdPattern),
     /// Connections and secrets for exactly the identity of this [name](name_of).
     Identity(String),
+    /// All connections, grouped by [template](Connection::template).
+    Templates,
+    /// Connections that [protect](Connection::site_networks) this very network.
+    Protecting(IpNet),
+    /// Connections that protect networks of one family, grouped by prefix length.
+    ProtectedLengths { is_ipv4: bool },
     /// Connections that may initiate by themselves.
     Initiating,
     /// Connections whose peers log in by EAP.
@@ -44,6 +56,8 @@ enum Key<'a> {
     OnlyIdentity(String),
     /// Secrets with a pattern, or without any identity.
     OpenSecrets,
+    /// All secrets, grouped by whether they list one identity.
+    SecretKinds,
 }
 
 impl Key<'_> {
@@ -65,6 +79,12 @@ impl Resource for Connection {
         let kind = self.kind();
         let mut keys = vec![(remote_id_key(&self.remote_id), 0)];
         let mut add = |key: Key<'_>, group| keys.push((key.digest(), group));
+        add(Key::Templates, self.template());
+        for net in self.site_networks() {
+            let is_ipv4 = net.addr().is_ipv4();
+            add(Key::Protecting(net), 0);
+            add(Key::ProtectedLengths { is_ipv4 }, net.prefix_len().into());
+        }
         for peers in self.peers() {
             add(Key::Covering(peers), 0);
             add(Key::Kinds(peers), kind);
@@ -100,6 +120,41 @@ impl Connection {
             true => vec![None],
             false => Vec::from_iter(self.remote_addrs.iter().map(|net| Some(net.trunc()))),
         }
+    }
+
+    /// The outer addresses of the peer, if the connection admits none but these single ones.
+    pub(crate) fn only_hosts(&self) -> Option<Vec<IpAddr>> {
+        let hosts = Vec::from_iter(self.remote_hosts());
+        let is_all = hosts.len() == self.remote_addrs.len() && self.remote_names.is_empty();
+        (is_all && !hosts.is_empty()).then_some(hosts)
+    }
+
+    /// A digest of all settings but those in which the sites of a template differ.
+    fn template(&self) -> u64 {
+        let mut shared = self.clone();
+        let mut has = vec![self.remote_hosts().next().is_some()];
+        shared.name.clear();
+        has.push(take(&mut shared.remote_addrs).is_empty());
+        has.push(take(&mut shared.remote_names).is_empty());
+        has.push(self.remote_id.exact().is_some());
+        if self.remote_id.exact().is_some() {
+            shared.remote_id = IdPattern::Any;
+        }
+        if let RemoteAuth::Pubkey {
+            certificates,
+            raw_keys,
+            ..
+        } = &mut shared.auth.remote
+        {
+            has.extend([take(certificates).is_empty(), take(raw_keys).is_empty()]);
+        }
+        for child in &mut shared.children {
+            let remote = take(&mut child.remote_ts);
+            let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
+            has.extend([remote.iter().any(is_fixed), remote.iter().all(is_fixed)]);
+            child.name.clear();
+        }
+        IndexKey::of(&&encode(&(shared, has))[..]).0
     }
 
     /// A digest of all that a responder reads of a connection before it knows the peer's identity.
@@ -170,10 +225,67 @@ impl Resources<Connection> {
         self.for_peer(remote, other.remote_id.exact())
     }
 
+    /// The connections for exactly this identity, in order. The result may include others.
+    pub fn for_identity(&self, id: &Identity) -> impl Iterator<Item = &Connection> + use<'_> {
+        self.with_any(vec![Key::identity(id).digest()])
+    }
+
     /// The connections with this `remote_id`, in order.
     pub fn with_remote_id<'a>(&'a self, id: &'a IdPattern) -> impl Iterator<Item = &'a Connection> {
         let found = self.with_any(vec![remote_id_key(id)]);
         found.filter(move |connection| connection.remote_id == *id)
+    }
+
+    /// The connections that may have a peer in common with this one, of which some are listed
+    /// twice. `None` if that may be any, because it names neither an identity nor single addresses.
+    pub fn rivals<'a>(&'a self, of: &'a Connection) -> Option<Vec<&'a Connection>> {
+        let mut rivals = Vec::from_iter(self.for_peers_of(of));
+        if of.remote_id.exact().is_none() {
+            let hosts = of.only_hosts()?.into_iter();
+            let keys = hosts.map(|host| Key::Covering(Some(host.into())).digest());
+            rivals.extend(self.with_any(keys.collect()));
+        }
+        Some(rivals)
+    }
+
+    /// The first connection of each template, in order.
+    ///
+    /// The connections of a template differ only in their names and those of their children, in
+    /// `remote_addrs`, `remote_names`, an exact `remote_id`, the first round's pinned certificates
+    /// and raw keys, and `remote_ts`. They agree in which of these they have, in whether a remote
+    /// address is a single one, and in whether there are fixed and `dynamic` remote selectors.
+    pub fn templates(&self) -> impl Iterator<Item = &Connection> + Clone {
+        self.first_of_groups(&[Key::Templates.digest()]).into_iter()
+    }
+
+    /// The connections that meet a condition, in order. The condition is asked once for each
+    /// [template](Self::templates), and must not depend on what its connections differ in.
+    pub fn with_settings(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<&Connection> {
+        self.in_groups(Key::Templates.digest(), is_meant)
+    }
+
+    /// Changes the connections [with some settings](Self::with_settings). Those that stay as they
+    /// are stay shared.
+    pub fn update(
+        &mut self,
+        is_meant: impl Fn(&Connection) -> bool,
+        change: impl FnMut(&mut Connection),
+    ) {
+        let meant = self.with_settings(is_meant).into_iter();
+        let names = Vec::from_iter(meant.map(|connection| connection.name.clone()));
+        self.change_each(&names, change);
+    }
+
+    /// Whether this very network is among the [`Connection::site_networks`] of a connection.
+    pub(crate) fn protects(&self, net: IpNet) -> bool {
+        let mut found = self.with_any(vec![Key::Protecting(net).digest()]);
+        found.any(|connection| connection.site_networks().contains(&net))
+    }
+
+    /// The prefix lengths of all [`Connection::site_networks`] of one family.
+    pub(crate) fn protected_lengths(&self, is_ipv4: bool) -> impl Iterator<Item = u8> {
+        let lengths = self.groups(Key::ProtectedLengths { is_ipv4 }.digest());
+        lengths.filter_map(|length| length.try_into().ok())
     }
 
     /// The connections with `always_up` or with an action in a child, in order.
@@ -199,7 +311,31 @@ impl Resource for SharedSecret {
             Some([only]) => vec![Key::OnlyIdentity(name_of(only))],
             Some(several) => several.iter().copied().map(Key::identity).collect(),
         };
-        keys.iter().map(|key| (key.digest(), 0)).collect()
+        let kind = (Key::SecretKinds.digest(), (self.ids.len() == 1).into());
+        let keys = keys.iter().map(|key| (key.digest(), 0));
+        keys.chain([kind]).collect()
+    }
+}
+
+impl Resources<SharedSecret> {
+    /// The secrets that may be for these identities, in order. The result includes others, which
+    /// the caller must exclude.
+    pub fn for_identities(
+        &self,
+        local: Option<&Identity>,
+        remote: Option<&Identity>,
+    ) -> impl Iterator<Item = &SharedSecret> + use<'_> {
+        let alone = [local, remote].into_iter().flatten();
+        let alone = alone.map(|id| Key::OnlyIdentity(name_of(id)));
+        let keys = alone
+            .chain(remote.map(Key::identity))
+            .chain([Key::OpenSecrets]);
+        self.with_any(keys.map(|key| key.digest()).collect())
+    }
+
+    /// The first secret that lists one identity, and the first of the others.
+    pub fn first_of_kinds(&self) -> Vec<&SharedSecret> {
+        self.first_of_groups(&[Key::SecretKinds.digest()])
     }
 }
 
@@ -252,15 +388,7 @@ impl Policy {
 
     /// The entry that [`Self::secret`] takes its key from; among equals, the last.
     pub fn shared_secret(&self, local: &Identity, remote: &Identity) -> Option<&SharedSecret> {
-        let keys = [
-            Key::identity(remote),
-            Key::OnlyIdentity(name_of(remote)),
-            Key::OnlyIdentity(name_of(local)),
-            Key::OpenSecrets,
-        ];
-        let found = self
-            .secrets
-            .with_any(keys.iter().map(Key::digest).collect());
+        let found = self.secrets.for_identities(Some(local), Some(remote));
         let fitting = found.filter_map(|s| Some((s.fit(local, remote)?, s)));
         fitting.max_by_key(|(score, _)| *score).map(|(_, s)| s)
     }

@@ -6,6 +6,7 @@
 use super::chunked_map::ChunkedMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{
+    collections::BTreeMap,
     fmt,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     iter, ops,
@@ -60,6 +61,24 @@ pub enum Change<T> {
     },
 }
 
+/// The entries in which two versions of [`Resources`] differ.
+#[derive(Debug)]
+pub struct Difference<'a, T> {
+    /// The entries that were changed or removed, as they were, in their former order.
+    pub old: Vec<&'a T>,
+    /// The entries that were changed or added, as they are, in their new order.
+    pub new: Vec<&'a T>,
+    /// Whether the entries that both versions have are in another order.
+    pub is_reordered: bool,
+}
+
+impl<'a, T> Difference<'a, T> {
+    /// The old entries, and then the new ones.
+    pub fn entries(&self) -> impl Iterator<Item = &'a T> {
+        self.old.iter().chain(&self.new).copied()
+    }
+}
+
 /// Key, group and rank.
 type Index = ChunkedMap<(IndexKey, u64, Rank), ()>;
 
@@ -99,7 +118,7 @@ impl<T> Resources<T> {
     fn ranked(entries: impl Iterator<Item = Arc<T>>) -> Self {
         let ranks = (1..).map(|position: Rank| position * SPACING);
         Self {
-            entries: ChunkedMap::from_sorted(&Vec::from_iter(ranks.zip(entries))),
+            entries: ChunkedMap::from_sorted(ranks.zip(entries)),
             index: OnceLock::new(),
         }
     }
@@ -118,20 +137,20 @@ impl<T: Resource> Resources<T> {
             let mut all = Vec::from_iter(all.map(|key| (key, ())));
             all.sort_unstable();
             all.dedup();
-            ChunkedMap::from_sorted(&all)
+            ChunkedMap::from_sorted(all)
         })
     }
 
     /// The first rank from `from` on that has this key.
     fn next_rank(&self, key: IndexKey, from: Rank) -> Option<Rank> {
-        let ((found, group, rank), ()) = *self.lookup().at_or_after((key, 0, from))?;
+        let ((found, group, rank), ()) = *self.lookup().at_or_after(&(key, 0, from))?;
         ((found, group) == (key, 0)).then_some(rank)
     }
 
     fn ranked_entry(&self, name: &str) -> Option<(Rank, &Arc<T>)> {
         let key = IndexKey::of(&name);
         let ranks = iter::successors(self.next_rank(key, 0), |rank| self.next_rank(key, rank + 1));
-        let mut found = ranks.filter_map(|rank| Some((rank, self.entries.get(rank)?)));
+        let mut found = ranks.filter_map(|rank| Some((rank, self.entries.get(&rank)?)));
         found.find(|(_, entry)| entry.name() == name)
     }
 
@@ -152,7 +171,7 @@ impl<T: Resource> Resources<T> {
 
     /// The entry just before the entry of this name.
     pub fn predecessor(&self, name: &str) -> Option<&T> {
-        let (_, entry) = self.entries.before(self.rank(name)?)?;
+        let (_, entry) = self.entries.before(&self.rank(name)?)?;
         Some(entry)
     }
 
@@ -163,14 +182,14 @@ impl<T: Resource> Resources<T> {
             let ranks = keys.iter().filter_map(|key| self.next_rank(*key, from));
             let rank = ranks.min()?;
             from = rank + 1;
-            self.entries.get(rank).map(|entry| &**entry)
+            self.entries.get(&rank).map(|entry| &**entry)
         })
     }
 
     /// Each group under a key, with the rank of its first entry.
     fn first_ranks(&self, key: IndexKey) -> impl Iterator<Item = (u64, Rank)> {
         let first_from = move |group: u64| {
-            let ((found, group, rank), ()) = *self.lookup().at_or_after((key, group, 0))?;
+            let ((found, group, rank), ()) = *self.lookup().at_or_after(&(key, group, 0))?;
             (found == key).then_some((group, rank))
         };
         iter::successors(first_from(0), move |(group, _)| {
@@ -186,11 +205,40 @@ impl<T: Resource> Resources<T> {
     /// The first entry of each group under each of these keys, in order.
     pub(super) fn first_of_groups(&self, keys: &[IndexKey]) -> Vec<&T> {
         let firsts = keys.iter().flat_map(|key| self.first_ranks(*key));
-        let mut ranks = Vec::from_iter(firsts.map(|(_, rank)| rank));
+        self.at_ranks(firsts.map(|(_, rank)| rank).collect())
+    }
+
+    /// The entries of those groups under a key whose first entry meets a condition, in order.
+    pub(super) fn in_groups(&self, key: IndexKey, is_meant: impl Fn(&T) -> bool) -> Vec<&T> {
+        let mut ranks = Vec::new();
+        for (group, first) in self.first_ranks(key) {
+            if self
+                .entries
+                .get(&first)
+                .is_some_and(|entry| is_meant(entry))
+            {
+                let later = self.lookup().iter_from(&(key, group, first));
+                let own =
+                    later.map_while(|(&(k, g, rank), ())| ((k, g) == (key, group)).then_some(rank));
+                ranks.extend(own);
+            }
+        }
+        self.at_ranks(ranks)
+    }
+
+    /// The entries of these ranks, each once and in order.
+    fn at_ranks(&self, mut ranks: Vec<Rank>) -> Vec<&T> {
         ranks.sort_unstable();
         ranks.dedup();
-        let entries = ranks.into_iter().filter_map(|rank| self.entries.get(rank));
+        let entries = ranks.iter().filter_map(|rank| self.entries.get(rank));
         entries.map(|entry| &**entry).collect()
+    }
+
+    /// A table with the entries of these names only, in the same order.
+    #[must_use]
+    pub fn selected<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> Self {
+        let found = names.into_iter().filter_map(|name| self.ranked_entry(name));
+        Self::ranked(BTreeMap::from_iter(found).into_values().cloned())
     }
 
     fn add_at(&mut self, rank: Rank, entry: Arc<T>) {
@@ -201,10 +249,10 @@ impl<T: Resource> Resources<T> {
     }
 
     fn take_at(&mut self, rank: Rank) -> Option<Arc<T>> {
-        let entry = self.entries.remove(rank)?;
+        let entry = self.entries.remove(&rank)?;
         if let Some(index) = self.index.get_mut() {
             for key in index_entries(rank, &*entry) {
-                index.remove(key);
+                index.remove(&key);
             }
         }
         Some(entry)
@@ -212,7 +260,7 @@ impl<T: Resource> Resources<T> {
 
     /// Adds an entry after that of a rank, or first if the rank is 0.
     fn add_after(&mut self, previous: Rank, entry: Arc<T>) {
-        let step = match self.entries.at_or_after(previous + 1) {
+        let step = match self.entries.at_or_after(&(previous + 1)) {
             Some((next, _)) => STEP.min((next - previous) / 2),
             None => SPACING.min((Rank::MAX - previous) / 2),
         };
@@ -226,7 +274,7 @@ impl<T: Resource> Resources<T> {
     }
 
     fn append(&mut self, entry: Arc<T>) {
-        let last = self.entries.before(Rank::MAX);
+        let last = self.entries.before(&Rank::MAX);
         self.add_after(last.map_or(0, |(rank, _)| *rank), entry);
     }
 
@@ -277,24 +325,51 @@ impl<T: Resource> Resources<T> {
         }
     }
 
-    /// Changes the entries that meet a condition. Those that stay as they are stay shared.
-    pub fn update(&mut self, is_meant: impl Fn(&T) -> bool, mut change: impl FnMut(&mut T)) {
-        let before = self.entries.clone();
-        for (rank, old) in before.iter().filter(|(_, entry)| is_meant(entry)) {
-            let mut new = T::clone(old);
+    /// Changes the entries of these names. Those that stay as they are stay shared.
+    pub(super) fn change_each(&mut self, names: &[String], mut change: impl FnMut(&mut T)) {
+        for name in names {
+            let Some(old) = self.get(name) else { continue };
+            let mut new = old.clone();
             change(&mut new);
-            if new != **old {
-                self.take_at(*rank);
-                self.add_at(*rank, Arc::new(new));
+            if new != *old {
+                self.apply(&Change::Put(Arc::new(new)));
             }
         }
     }
 
-    /// All entries, to be changed. This copies every shared entry and discards the index, which
-    /// [`Self::update`] avoids.
+    /// All entries, to be changed. This copies every shared entry and discards the index.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.index.take();
         self.entries.values_mut().map(Arc::make_mut)
+    }
+
+    /// The name of the last entry before a rank that `other` has too.
+    fn common_before(&self, rank: Rank, other: &Self) -> Option<&str> {
+        let before = |(rank, _): &&(Rank, Arc<T>)| self.entries.before(rank);
+        let earlier = iter::successors(self.entries.before(&rank), before);
+        let mut names = earlier.map(|(_, entry)| entry.name());
+        names.find(|name| other.get(name).is_some())
+    }
+
+    /// Compares this table with a later version. If that is a changed copy, the time depends on the
+    /// changes, and hardly on the number of entries.
+    pub fn difference<'a>(&'a self, later: &'a Self) -> Difference<'a, T> {
+        let differing = |own: &'a Self, other: &'a Self| {
+            let entries = own.entries.difference(&other.entries);
+            let entries = entries.map(|(_, entry)| &**entry);
+            Vec::from_iter(entries.filter(|entry| other.get(entry.name()) != Some(*entry)))
+        };
+        // Entries that have kept their ranks have kept their order.
+        let has_moved = |(rank, entry): (&Rank, &Arc<T>)| {
+            self.rank(entry.name()).is_some_and(|former| {
+                self.common_before(former, later) != later.common_before(*rank, self)
+            })
+        };
+        Difference {
+            old: differing(self, later),
+            new: differing(later, self),
+            is_reordered: later.entries.difference(&self.entries).any(has_moved),
+        }
     }
 
     /// The changes that turn these entries into `wanted`. If `wanted` is a changed copy of this
@@ -318,7 +393,7 @@ impl<T: Resource> Resources<T> {
             if current.get(name) != Some(entry) {
                 make(&mut current, Change::Put(Arc::clone(entry)));
             }
-            let after = wanted.entries.before(*rank).map(|(_, entry)| entry.name());
+            let after = wanted.entries.before(rank).map(|(_, entry)| entry.name());
             if current.predecessor(name).map(T::name) != after {
                 let name = name.to_owned();
                 let after = after.map(str::to_owned);
@@ -382,7 +457,7 @@ impl<T> ops::Index<usize> for Resources<T> {
 impl<T: Resource> ops::IndexMut<usize> for Resources<T> {
     fn index_mut(&mut self, position: usize) -> &mut T {
         self.index.take();
-        let entry = self.entries.get_mut(self.rank_at(position));
+        let entry = self.entries.get_mut(&self.rank_at(position));
         Arc::make_mut(entry.expect("the rank is that of an entry"))
     }
 }
@@ -463,6 +538,17 @@ mod tests {
                 for new in [after.clone(), after.renumbered()] {
                     prop_assert_eq!(&changed(&before, &old.changes_to(&new)), &after);
                     prop_assert_eq!(&old.canonical_changes_to(&new), &canonical);
+                    let found = old.difference(&new);
+                    let lacking = |own: &Table, other: &Table| {
+                        Vec::from_iter(own.iter().filter(|e| other.get(&e.0) != Some(e)).cloned())
+                    };
+                    prop_assert!(found.old.into_iter().eq(&lacking(&old, &new)));
+                    prop_assert!(found.new.into_iter().eq(&lacking(&new, &old)));
+                    let common = |own: &Table, other: &Table| {
+                        let names = own.iter().map(|entry| entry.0.clone());
+                        Vec::from_iter(names.filter(|name| other.get(name).is_some()))
+                    };
+                    prop_assert_eq!(found.is_reordered, common(&old, &new) != common(&new, &old));
                 }
             }
             for colour in 0..3u8 {
@@ -487,7 +573,8 @@ mod tests {
     fn a_copy_shares_what_has_not_changed() {
         let before = Table::from_iter((0..1000).map(|n| (n.to_string(), 0)));
         let mut after = before.clone();
-        after.update(|_| true, |entry| entry.1 = u8::from(entry.0 == "500"));
+        let names = ["499", "500"].map(str::to_owned);
+        after.change_each(&names, |entry| entry.1 = u8::from(entry.0 == "500"));
         after.insert(0, ("new".to_owned(), 0));
         assert_eq!(before.changes_to(&after).len(), 3);
         let is_shared =

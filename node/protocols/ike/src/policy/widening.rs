@@ -81,6 +81,11 @@ impl<'a> AccessChange<'a> {
         }
     }
 
+    /// Whether the change is harmless for all users who keep their groups.
+    pub fn is_empty(&self) -> bool {
+        self.changed.is_empty()
+    }
+
     /// The effect on the user of this name, who has these groups before and after the change.
     pub fn of_user(&self, name: &str, had: &[String], has: &[String]) -> AccessShift<'a> {
         if had == has && self.changed.is_empty() {

@@ -296,6 +296,12 @@ impl<T: Versioned, const N: usize> Versioned for [T; N] {
     }
 }
 
+impl<K, T: Versioned> Versioned for ChunkedMap<K, T> {
+    fn needs(&self) -> Need {
+        self.iter().filter_map(|(_, value)| value.needs()).max()
+    }
+}
+
 impl<K, T: Versioned> Versioned for BTreeMap<K, T> {
     fn needs(&self) -> Need {
         self.values().filter_map(T::needs).max()

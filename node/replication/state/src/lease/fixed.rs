@@ -6,11 +6,13 @@ use crate::{command::Refusal, state::State};
 use evergate_ike::policy::{Policy, Pool, User};
 use std::{collections::BTreeSet, net::IpAddr};
 
-fn fixed_by(policy: &Policy) -> impl Iterator<Item = IpAddr> {
+/// The fixed addresses of a policy, without those of the users that are the same in `other`.
+fn fixed_by(policy: &Policy, other: &Policy) -> Vec<IpAddr> {
     let of_pools = policy.pools.iter().flat_map(|pool| pool.fixed.keys());
-    let of_users = policy.users.values().flat_map(|user| &user.addresses);
+    let users = policy.users.difference(&other.users);
+    let of_users = users.flat_map(|(_, user)| &user.addresses);
     let of_peers = of_pools.chain(of_users).copied();
-    of_peers.chain(policy.gateway_addresses())
+    of_peers.chain(policy.gateway_addresses()).collect()
 }
 
 impl AddressLeases {
@@ -18,7 +20,8 @@ impl AddressLeases {
     pub(crate) fn change_policy(&mut self, before: &Policy, after: &Policy) {
         self.vacancies.set_pools(&after.pools);
         self.count_pools(&after.pools);
-        self.refix(fixed_by(before), fixed_by(after));
+        let old = fixed_by(before, after).into_iter();
+        self.refix(old, fixed_by(after, before).into_iter());
     }
 
     /// Follows a change of a user, unless the user takes an address that is reserved for another

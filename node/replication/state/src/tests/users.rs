@@ -50,7 +50,7 @@ fn a_user_of_the_policy_hides_one_that_was_added() {
         author: String::new(),
         expected: state.policy_version(),
         policy: Arc::new(Policy {
-            users: users.into(),
+            users: users.into_iter().collect(),
             ..Policy::default()
         }),
     };

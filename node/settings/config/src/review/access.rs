@@ -177,7 +177,8 @@ pub fn confinements(before: &Policy, after: &Policy) -> Vec<String> {
     let new = &after.access;
     let mut all = Vec::new();
     let has_common_rule = new.rules.iter().any(|rule| rule.audience.everybody);
-    for connection in after.connections.iter().filter(|c| c.access_rules) {
+    let changed = before.connections.difference(&after.connections).new;
+    for connection in changed.into_iter().filter(|c| c.access_rules) {
         let name = &connection.name;
         if !has_common_rule && before.connection(name).is_some_and(|c| !c.access_rules) {
             all.push(format!(

@@ -64,7 +64,7 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 pub fn widenings(before: &Policy, after: &Policy) -> Vec<String> {
     let kept = &after.connections;
     let mut all = Vec::new();
-    for lost in &before.connections {
+    for lost in before.connections.difference(kept).old {
         if lost.access_rules && kept.get(&lost.name).is_some_and(|now| !now.access_rules) {
             all.push(format!(
                 "warning: connection {:?} no longer has access_rules: its users reach all of local_ts, and devices of the portal cannot log in",

@@ -11,6 +11,7 @@ mod fallbacks;
 mod identities;
 mod masquerading;
 mod radius;
+mod related;
 mod secrets;
 
 pub use access::confinements;
@@ -20,6 +21,7 @@ pub use fallbacks::widenings;
 use crate::{Config, Problem, Severity, TableRef};
 use evergate_ike::policy::Policy;
 use evergate_model::UnixMillis;
+use std::collections::HashSet;
 
 /// A likely mistake in a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +61,18 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
 /// which may be intended, and which the doctor therefore does not repeat.
 pub(crate) fn change(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     [self::policy(policy, now), devices::review(policy)].concat()
+}
+
+/// The concerns about a policy that is being written which its predecessor did not have.
+pub(crate) fn caused(before: &Policy, after: &Policy, now: UnixMillis) -> Vec<Concern> {
+    let excerpts = related::excerpts(before, after);
+    let [before, after] = excerpts
+        .as_ref()
+        .map_or([before, after], <[Policy; 2]>::each_ref);
+    let earlier: HashSet<String> = change(before, now).into_iter().map(|c| c.text).collect();
+    let mut concerns = change(after, now);
+    concerns.retain(|concern| !earlier.contains(&concern.text));
+    concerns
 }
 
 /// Warnings about a document in the context of the resulting policy, in source order.

@@ -34,10 +34,10 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 
 /// An authentication round with a pre-shared key: our identity, if configured, and the peer's
 /// identity pattern.
-type Round<'a> = (Option<&'a Identity>, &'a IdPattern);
+pub(super) type Round<'a> = (Option<&'a Identity>, &'a IdPattern);
 
 /// The rounds of a connection in which either end has a pre-shared key.
-fn keyed(connection: &Connection) -> impl Iterator<Item = Round<'_>> {
+pub(super) fn keyed(connection: &Connection) -> impl Iterator<Item = Round<'_>> {
     let (ours, theirs) = connection.rounds();
     let has_key = move |round: &usize| {
         (*round < ours && *connection.local_auth(*round) == LocalAuth::Psk)

@@ -13,7 +13,7 @@ fn policy(text: &str) -> Policy {
 
 fn shown(policy: &Policy) -> Vec<String> {
     ProtectedPrefixes::of(policy)
-        .0
+        .entries()
         .iter()
         .map(|(net, bypass)| format!("{}{net}", if *bypass { "!" } else { "" }))
         .collect()

@@ -33,7 +33,8 @@ impl Tunnels {
         mut carrier: impl FnMut(InterfaceId) -> Option<GatewayId>,
     ) -> Self {
         let mut users = BTreeMap::<&str, Vec<&Connection>>::new();
-        for connection in &policy.connections {
+        let has_interface = |c: &Connection| c.children.iter().any(|c| c.interface.is_some());
+        for connection in policy.connections.with_settings(has_interface) {
             let children = connection.children.iter();
             for name in children.filter_map(|child| child.interface.as_deref()) {
                 users.entry(name).or_default().push(connection);

@@ -189,7 +189,8 @@ impl End {
                         .map(|(owner, hash)| check.run_for_device(hash, owner, users.get(owner))),
                     _ => None,
                 };
-                let answer = of_device.unwrap_or_else(|| question.answer_among(users));
+                let answer =
+                    of_device.unwrap_or_else(|| question.answer_among(|name| users.get(name)));
                 Input::Eap(Box::new(answer))
             }
             Question::Place(_) => Input::Placed(self.places_at.clone()),
