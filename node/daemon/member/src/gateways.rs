@@ -197,14 +197,18 @@ impl Gateways {
         let parts = &self.parts;
         let (acme, can) = parts.log.read(|s| (Arc::clone(s.acme()), s.capabilities()));
         let policy = capabilities::narrowed(&acme.added_to(policy), can);
-        parts.policy.store(Arc::clone(&policy));
+        let former = parts.policy.swap(Arc::clone(&policy));
         crate::marked::follow_policy(&policy);
         parts
             .protection
             .set_policy(&parts.plane, &policy, &parts.log);
         self.changes.send_replace(());
+        let connections = (former.other_tables() == policy.other_tables()).then(|| {
+            let changed = former.connections.difference(&policy.connections);
+            Arc::new(changed.entries().map(|c| c.name.clone()).collect())
+        });
         for service in self.all() {
-            service.policy_changed().await;
+            service.policy_changed(connections.clone()).await;
         }
     }
 }

@@ -10,6 +10,7 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, SaId, Transport};
 use std::{
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     net::{IpAddr, SocketAddr},
     sync::{
@@ -82,8 +83,8 @@ pub(crate) enum WorkerMessage {
     /// Makes an idle worker run one loop iteration, to show that it is not stuck, or to take SAs
     /// that have moved here.
     Wake,
-    /// The policy changed, which may affect timers.
-    PolicyChanged,
+    /// The policy changed, which may affect the timers of these connections' SAs, or else of all.
+    PolicyChanged(Option<Arc<BTreeSet<String>>>),
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
     CheckLiveness(SaId),
     /// Asks for the contacts of these SAs.

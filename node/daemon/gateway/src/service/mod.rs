@@ -46,6 +46,7 @@ use evergate_model::{Endpoints, GatewayId, SaId, Secret, Transport};
 use evergate_state::{Command, Outcome, SecretPurpose, State, Topic};
 use futures::future::BoxFuture;
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     sync::{Arc, atomic::AtomicBool},
@@ -321,11 +322,12 @@ impl GatewayService {
         may
     }
 
-    /// Notifies the service that the policy changed.
-    pub async fn policy_changed(&self) {
+    /// Notifies the service that the policy changed: only in these connections, or else in any way.
+    pub async fn policy_changed(&self, connections: Option<Arc<BTreeSet<String>>>) {
         self.initiator.changed.notify_one();
         for worker in self.workers.all() {
-            let _ = worker.send(WorkerMessage::PolicyChanged).await;
+            let message = WorkerMessage::PolicyChanged(connections.clone());
+            let _ = worker.send(message).await;
         }
     }
 

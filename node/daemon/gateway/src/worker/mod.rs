@@ -105,7 +105,7 @@ impl Worker {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The host, or its addresses, may have changed since the predecessor last checked.
-        self.roam_all();
+        self.roam_all(|_| true);
         loop {
             service.workers.note_turn(self.index);
             let wake = self
@@ -225,13 +225,7 @@ impl Worker {
             } => drop(reply.send(self.release(&sas, verdict))),
             WorkerMessage::Wake => {}
             WorkerMessage::Evict(sa) => self.evict(sa),
-            WorkerMessage::PolicyChanged => {
-                let all: Vec<SaId> = self.slots.keys().copied().collect();
-                for sa in all {
-                    self.reschedule(sa);
-                }
-                self.roam_all();
-            }
+            WorkerMessage::PolicyChanged(connections) => self.follow_policy(connections.as_deref()),
             WorkerMessage::CheckLiveness(sa) => self.check_liveness(sa),
             WorkerMessage::Unresponsive(reply) => drop(reply.send(self.unresponsive())),
             WorkerMessage::Contacts(sas, reply) => {
@@ -239,7 +233,7 @@ impl Worker {
                 let _ = reply.send(sas.into_iter().filter_map(contact).collect());
             }
             WorkerMessage::Probe(sa) => self.probe(sa),
-            WorkerMessage::NetworkChanged => self.roam_all(),
+            WorkerMessage::NetworkChanged => self.roam_all(|_| true),
             WorkerMessage::EspFrom {
                 sa,
                 remote,
@@ -247,6 +241,22 @@ impl Worker {
             } => self.feed(sa, QueuedInput::EspFrom(remote, transport)),
             WorkerMessage::Connected { local, remote } => self.connected(local, remote),
         }
+    }
+
+    /// Updates the timers and addresses of the SAs of these connections, or else of all SAs.
+    fn follow_policy(&mut self, connections: Option<&BTreeSet<String>>) {
+        if connections.is_some_and(BTreeSet::is_empty) {
+            return;
+        }
+        let is_meant = |record: &Record| connections.is_none_or(|c| c.contains(&record.connection));
+        let meant = self
+            .slots
+            .iter()
+            .filter(|(_, slot)| is_meant(slot.sa.record()));
+        for sa in Vec::from_iter(meant.map(|(id, _)| *id)) {
+            self.reschedule(sa);
+        }
+        self.roam_all(is_meant);
     }
 
     /// The IKE SA that carries out an operator's command, and so reports its outcome: a rekey may

@@ -10,13 +10,14 @@ use evergate_ike::{
 use evergate_model::SaId;
 
 impl Worker {
-    /// Re-evaluates the paths of all SAs that can move.
-    pub(super) fn roam_all(&mut self) {
+    /// Re-evaluates the paths of all SAs that are meant and can move.
+    pub(super) fn roam_all(&mut self, is_meant: impl Fn(&Record) -> bool) {
         let policy = self.service.parts.policy.load_full();
         let own = self.service.outer_addresses(&policy);
         let all: Vec<SaId> = self
             .slots
             .iter()
+            .filter(|(_, slot)| is_meant(slot.sa.record()))
             .filter(|(_, slot)| !knows_our_addresses(slot.sa.record(), &own, &policy))
             .map(|(id, _)| *id)
             .collect();

@@ -496,7 +496,7 @@ impl Host {
         };
         assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
         self.service.parts.policy.store(policy);
-        self.service.policy_changed().await;
+        self.service.policy_changed(None).await;
     }
 
     /// Kills the member.
