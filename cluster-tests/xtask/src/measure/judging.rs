@@ -82,7 +82,8 @@ fn measure(mut crowd: Crowd, results: &mut Results) -> Result<()> {
     Ok(())
 }
 
-/// Writes sites into the member's file, ahead of the peers' connection.
+/// Writes sites into the member's file, ahead of the peers' connection. A new pool makes the member
+/// check all SAs, and not only those whose keys change.
 fn add_sites(member: &Member, first: usize) -> Result<()> {
     let site = |n| {
         format!(
@@ -93,10 +94,9 @@ fn add_sites(member: &Member, first: usize) -> Result<()> {
     };
     let path = member.dir().join("evergate.toml");
     let sites: String = (first..first + SITES).map(site).collect();
-    Ok(std::fs::write(
-        &path,
-        sites + &std::fs::read_to_string(&path)?,
-    )?)
+    let pool = format!("[pools.p{first}]\naddrs = '10.99.{}.0/24'\n", first / SITES);
+    let text = pool + &sites + &std::fs::read_to_string(&path)?;
+    Ok(std::fs::write(&path, text)?)
 }
 
 /// Gives each of these identities, which are in quotes, a pre-shared key of its own.

@@ -6,7 +6,7 @@ use evergate_ike::{
     certificate::KnownCrls,
     policy::{Policy, User},
     record::{AnyPhase, Record},
-    sa::{Judge, Loss},
+    sa::{Judge, Loss, labels_affected},
 };
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{LostAccess, PolicyChange};
@@ -20,6 +20,21 @@ evergate_catalog::limits! {
 
 /// Records judged between two turns of other tasks.
 const PIECE: usize = 64;
+
+/// The SAs that a change of the policy can affect.
+pub(crate) async fn candidates(
+    node: &RunningMember,
+    before: &Policy,
+    after: &Policy,
+) -> Vec<Arc<Record>> {
+    let Some(labels) = labels_affected(before, after) else {
+        return evergate_api::walk::all_sas(node).await;
+    };
+    node.replica.read(|state| {
+        let ids = state.sas_labelled(&labels).into_iter();
+        ids.filter_map(|id| state.sa(id).cloned()).collect()
+    })
+}
 
 /// Describes the first losses among these SAs, and counts all.
 pub(crate) async fn find(

@@ -111,8 +111,8 @@ evergate_catalog::events! {
     /// An IKE SA or a Child SA is ended because it has [lost its
     /// access](../how-to/running.md#who-loses-access), for the reason given.
     INFO AccessWithdrawn = "access-withdrawn",
-    /// All IKE SAs of a gateway were checked against the policy, after a takeover or a change of
-    /// the policy, a user or a CRL. The check took `micros` microseconds.
+    /// IKE SAs of a gateway were checked against the policy: all after a takeover or a new CRL, or
+    /// those that a change of the policy or a user can affect. That took `micros` microseconds.
     INFO SasRechecked = "sas-rechecked",
     /// A session is ended because of its Session-Timeout, its Idle-Timeout or a Disconnect-Request.
     INFO SessionEnding = "session-ending",

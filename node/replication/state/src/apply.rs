@@ -63,7 +63,10 @@ impl State {
                 self.topics.note(command);
                 let before = cfg!(debug_assertions).then(|| self.table_sizes());
                 let user = match command {
-                    Command::SetUser { name, .. } | Command::ChangePeople(name, _) => Some(name),
+                    Command::SetUser { name, .. }
+                    | Command::SuspendUser(name)
+                    | Command::LiftBar(name)
+                    | Command::ChangePeople(name, _) => Some(name),
                     _ => None,
                 };
                 let result = self.watching_access(user, |s| s.execute_in_term(command, term));

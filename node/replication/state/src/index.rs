@@ -3,7 +3,8 @@
 use crate::{census::Census, devices::DeviceIndex, peers::PeerIndex, state::State};
 use evergate_ike::{
     identity::Identity,
-    record::{AnyPhase, Record},
+    record::{AnyPhase, Login, Proof, Record},
+    sa::SaLabel,
 };
 use evergate_model::{Endpoints, GatewayId, SaId};
 use std::{
@@ -30,6 +31,8 @@ pub(crate) struct SaIndex {
     pub(crate) devices: DeviceIndex,
     /// The established SAs by a digest of their outer addresses and ports.
     paths: BTreeSet<(u64, SaId)>,
+    /// The established SAs by digests of their labels, apart from their connections.
+    labels: BTreeSet<(u64, SaId)>,
     /// The number of established SAs of each gateway that has any.
     established: BTreeMap<GatewayId, u32>,
     pub(crate) census: Census,
@@ -53,14 +56,14 @@ struct IndexKeys<'a> {
     replacements: Vec<SaId>,
     token_spis: Vec<u32>,
     identities: Option<(&'a Identity, &'a Identity)>,
+    /// The other sources of labels.
+    credentials: Option<(Option<&'a Login>, &'a Proof)>,
 }
 
 impl<'a> IndexKeys<'a> {
     fn of(record: &'a Record) -> Self {
-        let taker = record
-            .phase
-            .established()
-            .filter(|e| e.qcd.peer_token.is_some());
+        let established = record.phase.established();
+        let taker = established.filter(|e| e.qcd.peer_token.is_some());
         let children = taker.into_iter().flat_map(|e| &e.children);
         Self {
             gateway: record.gateway,
@@ -70,8 +73,15 @@ impl<'a> IndexKeys<'a> {
             replacements: record.pending_replacements().collect(),
             token_spis: children.map(|child| child.spi_out).collect(),
             identities: record.identities(),
+            credentials: established.map(|sa| (sa.login.as_deref(), &*sa.proof)),
         }
     }
+}
+
+fn label_keys(record: &Record) -> impl Iterator<Item = (u64, SaId)> {
+    let labels = record.labels().into_iter();
+    let labels = labels.filter(|label| !matches!(label, SaLabel::Connection(_)));
+    labels.map(|label| (digest(&label), record.id))
 }
 
 impl SaIndex {
@@ -99,6 +109,7 @@ impl SaIndex {
         if let Some(identities) = keys.identities {
             self.peers.add(identities, id);
             self.devices.add(record);
+            self.labels.extend(label_keys(record));
             self.paths.insert((digest(&keys.path), id));
             *self.established.entry(keys.gateway).or_default() += 1;
         }
@@ -121,6 +132,9 @@ impl SaIndex {
         if let Some(identities) = keys.identities {
             self.peers.remove(identities, id);
             self.devices.remove(record);
+            for key in label_keys(record) {
+                self.labels.remove(&key);
+            }
             self.paths.remove(&(digest(&keys.path), id));
             if let Some(count @ 2..) = self.established.remove(&keys.gateway) {
                 self.established.insert(keys.gateway, count - 1);
@@ -199,6 +213,18 @@ impl State {
         let all = self.index.connections.range((start, end));
         let all = all.filter_map(|(_, id)| self.sa(*id));
         all.filter(move |record| record.connection == connection)
+    }
+
+    /// The established SAs that have one of these labels. The result may include others.
+    pub fn sas_labelled(&self, labels: &BTreeSet<SaLabel>) -> BTreeSet<SaId> {
+        let mut all = BTreeSet::new();
+        for label in labels {
+            all.extend(match label {
+                SaLabel::Connection(name) => found(&self.index.connections, digest(name)),
+                _ => found(&self.index.labels, digest(label)),
+            });
+        }
+        all
     }
 
     /// The records whose peers assigned us virtual addresses, once for each address.

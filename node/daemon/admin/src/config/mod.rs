@@ -229,10 +229,11 @@ impl PolicyCall<'_> {
         if !is_unchanged && terms.confirm_within.is_none() && trial::deadline_ms(node).is_some() {
             warnings.push("warning: this change also confirms the one before it".to_owned());
         }
+        let after = Arc::new(given.0.merge(given.1, &before));
         // The SAs are read first: those that lose their access are gone soon after the change.
         let sas = match is_unchanged || applied.is_err() {
             true => Vec::new(),
-            false => evergate_api::walk::all_sas(node).await,
+            false => losses::candidates(node, &before, &after).await,
         };
         if !terms.dry_run && !is_unchanged {
             let audited = Audited::begin(node, &self.call, &self.arguments).await?;
@@ -248,7 +249,6 @@ impl PolicyCall<'_> {
             }
         }
         let policy::Applied { version, changes } = applied?;
-        let after = Arc::new(given.0.merge(given.1, &before));
         let (losses, loss_count) = losses::find(node, Arc::clone(&after), &sas).await;
         let mut changes = to_proto(changes, &before, &after);
         warnings.extend(losses::count_stranded(&mut changes, &before, &after, &sas));
@@ -266,7 +266,7 @@ impl PolicyCall<'_> {
 
 /// Refuses a connection of a document whose pool is not in the resulting policy.
 fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError> {
-    for connection in &given.connections {
+    for connection in given.connections.templates() {
         if let Some(pool) = connection.pools.iter().find(|p| whole.pool(p).is_none()) {
             return Err(AdminError::Refused(format!(
                 "connection {:?} names pool {pool:?}, which neither the file nor the policy has; nothing was changed",

@@ -1,13 +1,15 @@
 //! Ends the SAs that have lost their access (invariant 11). All SAs are [checked](Judge) when the
-//! service starts and whenever the policy, a user or a CRL changes. In between, each record is
-//! checked when it changes, since a login may complete after the change that would have refused it.
+//! service starts and when a CRL changes, and a change of the policy or a user has those checked
+//! that it can affect. Each record is also checked when it changes, since a login may complete
+//! after the change that would have refused it.
 
 use crate::service::{GatewayService, authenticator::FetchedCrls, mailbox::WorkerMessage};
 use evergate_catalog::log;
 use evergate_ike::{
     certificate::KnownCrls,
+    policy::Policy,
     record::{AnyPhase, CloseReason, Deadline, Record},
-    sa::{Judge, Loss, SaCommand, Withdrawal},
+    sa::{Judge, Loss, SaCommand, SaLabel, Withdrawal, labels_affected},
 };
 use evergate_model::SaId;
 use evergate_state::{State, Topic};
@@ -63,9 +65,12 @@ struct Reauthorizer<'a> {
     service: &'a GatewayService,
     judge: Judge,
     fetched: watch::Receiver<FetchedCrls>,
-    users_version: (u64, u64),
-    /// Whether an input has changed since the last check of all records began.
+    /// The number of changes of users so far, and the cursor of the journal that names them.
+    users_seen: (u64, u64),
+    /// Whether a change since the last check of all records began may affect any SA.
     is_stale: bool,
+    /// The SAs that the changes since the last check may have affected.
+    affected: BTreeSet<SaId>,
     /// The IKE SAs and Child SAs that were sent the command to end.
     told: BTreeSet<(SaId, Option<u32>)>,
     /// The SAs whose workers did not know them yet, as just after a rekey.
@@ -81,8 +86,9 @@ impl<'a> Reauthorizer<'a> {
             service,
             judge: Judge::new(Arc::default(), KnownCrls::default()),
             fetched: service.parts.authenticator.fetched_crls(),
-            users_version: (0, 0),
+            users_seen: (0, 0),
             is_stale: true,
+            affected: BTreeSet::new(),
             told: BTreeSet::new(),
             missed: BTreeSet::new(),
             crls: BTreeSet::new(),
@@ -102,9 +108,26 @@ impl<'a> Reauthorizer<'a> {
                 state.changed_since(since).map(BTreeSet::from_iter)
             });
             let missed = std::mem::take(&mut self.missed);
-            match changed.filter(|_| !self.is_stale) {
-                Some(changed) => self.judge_some(Vec::from_iter(&changed | &missed)).await,
+            let affected = std::mem::take(&mut self.affected);
+            let began = Instant::now();
+            let sas = match changed.filter(|_| !self.is_stale) {
+                Some(changed) => {
+                    let sas = self.judge_some(Vec::from_iter(affected)).await;
+                    self.judge_some(Vec::from_iter(&changed | &missed)).await;
+                    sas
+                }
                 None => self.judge_all().await,
+            };
+            if sas > 0 {
+                let gateway = service.name();
+                let micros = began.elapsed().as_micros();
+                log!(
+                    SasRechecked,
+                    gateway,
+                    sas,
+                    micros,
+                    "checked {sas} IKE SAs against the policy"
+                );
             }
             let is_other = |old: &mut BTreeSet<String>| {
                 *old != self.crls && {
@@ -114,7 +137,7 @@ impl<'a> Reauthorizer<'a> {
             };
             self.followed.send_if_modified(is_other);
             sleep(PAUSE).await;
-            if !self.is_stale && self.missed.is_empty() {
+            if !self.is_stale && self.missed.is_empty() && self.affected.is_empty() {
                 tokio::select! {
                     biased;
                     Ok(()) = applied.changed() => {}
@@ -127,21 +150,72 @@ impl<'a> Reauthorizer<'a> {
 
     /// Updates the inputs of the check.
     async fn update(&mut self) {
-        let read = |state: &State| (Arc::clone(state.policy()), state.users_version());
-        let (policy, users_version) = self.service.parts.log.read(read);
-        self.is_stale |= std::mem::replace(&mut self.users_version, users_version) != users_version;
-        if Arc::ptr_eq(&policy, self.judge.policy()) && !self.fetched.has_changed().unwrap_or(false)
-        {
+        let read = |state: &State| (self.policies_since(state), self.users_since(state));
+        let (policies, (users_seen, users)) = self.service.parts.log.read(read);
+        self.users_seen = users_seen;
+        self.note_affected(users);
+        let has_new_crls = self.fetched.has_changed().unwrap_or(false);
+        let policy = Arc::clone(&policies[0]);
+        if Arc::ptr_eq(&policy, self.judge.policy()) && !has_new_crls {
             return;
         }
-        let fetched = self.fetched.borrow_and_update().clone();
+        let is_complete = policies.iter().any(|p| Arc::ptr_eq(p, self.judge.policy()));
+        self.is_stale |= !is_complete;
+        // A user whom one version adds and the next removes is barred, so each version counts.
+        for pair in policies.windows(2) {
+            if !self.is_stale {
+                self.note_affected(labels_affected(&pair[1], &pair[0]));
+            }
+        }
+        let fetched = {
+            let latest = self.fetched.borrow_and_update();
+            self.is_stale |= latest.has_changed();
+            latest.clone()
+        };
         let held = self.service.parts.authenticator.held_crls(&policy).await;
         self.judge = Judge::new(policy, KnownCrls { held, fetched });
-        self.is_stale = true;
     }
 
-    async fn judge_all(&mut self) {
-        let began = Instant::now();
+    /// The versions of the policy from the present one back to the judge's, or all that are kept.
+    fn policies_since(&self, state: &State) -> Vec<Arc<Policy>> {
+        let mut policies = Vec::new();
+        for revision in state.revisions() {
+            policies.push(Arc::clone(&revision.policy));
+            if Arc::ptr_eq(&revision.policy, self.judge.policy()) {
+                break;
+            }
+        }
+        policies
+    }
+
+    /// The next value of `users_seen`, and the users that have changed; `None` if any may have.
+    fn users_since(&self, state: &State) -> ((u64, u64), Option<BTreeSet<SaLabel>>) {
+        let (changes, cursor) = self.users_seen;
+        let now = (state.users_version().1, state.access_changes());
+        if now.0 == changes {
+            return (now, Some(BTreeSet::new()));
+        }
+        let names = state.access_changed_since(cursor);
+        (
+            now,
+            names.map(|names| names.cloned().map(SaLabel::Peer).collect()),
+        )
+    }
+
+    /// Notes that the SAs with these labels are to be checked; with `None`, all SAs.
+    fn note_affected(&mut self, labels: Option<BTreeSet<SaLabel>>) {
+        let log = &self.service.parts.log;
+        match labels {
+            Some(labels) if labels.is_empty() => {}
+            Some(labels) => self
+                .affected
+                .extend(log.read(|state| state.sas_labelled(&labels))),
+            None => self.is_stale = true,
+        }
+    }
+
+    /// Checks all SAs of the gateway, and returns their number.
+    async fn judge_all(&mut self) -> usize {
         let mut after = None;
         let mut sas = 0;
         self.is_stale = false;
@@ -158,20 +232,12 @@ impl<'a> Reauthorizer<'a> {
         let log = &self.service.parts.log;
         let exists = |(sa, _): &(SaId, Option<u32>)| log.read(|state| state.sa(*sa).is_some());
         self.told.retain(exists);
-        if sas > 0 {
-            let gateway = self.service.name();
-            let micros = began.elapsed().as_micros();
-            log!(
-                SasRechecked,
-                gateway,
-                sas,
-                micros,
-                "checked {sas} IKE SAs against the policy"
-            );
-        }
+        sas
     }
 
-    async fn judge_some(&mut self, sas: Vec<SaId>) {
+    /// Checks those of these SAs that belong to the gateway, and returns their number.
+    async fn judge_some(&mut self, sas: Vec<SaId>) -> usize {
+        let mut count = 0;
         for ids in sas.chunks(PIECE) {
             let read = |state: &State| ids.iter().map(|id| state.sa(*id).cloned()).collect();
             let piece: Vec<Option<Arc<Record>>> = self.service.parts.log.read(read);
@@ -181,9 +247,10 @@ impl<'a> Reauthorizer<'a> {
                     self.told.remove(&gone);
                 }
             }
-            self.judge_piece(piece.into_iter().flatten().collect())
-                .await;
+            let records = piece.into_iter().flatten().collect();
+            count += self.judge_piece(records).await;
         }
+        count
     }
 
     /// Checks those of these records that belong to the gateway, and returns their number.

@@ -140,6 +140,12 @@ pub fn barred_user(
     proof: &Proof,
     is_barred: impl Fn(&str) -> bool,
 ) -> Option<String> {
+    let mut names = names_of_peer(id, login, proof).into_iter();
+    names.find(|name| is_barred(name))
+}
+
+/// All names of users that a peer may stand for; see [`barred_user`].
+pub(crate) fn names_of_peer(id: &Identity, login: Option<&Login>, proof: &Proof) -> Vec<String> {
     let mut names = names_in(id);
     if let Some(login) = login {
         let user = local_user(&login.user);
@@ -151,8 +157,8 @@ pub fn barred_user(
     names.extend(rounds.flat_map(|ids| names_in(&ids.1)));
     let certified = proof.chains().map(|(_, chain)| chain);
     let certified = certified.flat_map(|chain| chain.users.iter().chain(&chain.aliases));
-    let mut all = names.iter().chain(certified);
-    all.find(|name| is_barred(name)).cloned()
+    names.extend(certified.cloned());
+    names
 }
 
 /// The groups of users that these connections, pools, access rules and quotas name.

@@ -20,7 +20,7 @@ use crate::{
     },
     proposal::parse_ike,
     record::{AnyPhase, Record},
-    sa::{Judge, Loss, SaCommand, TicketStore, Withdrawal},
+    sa::{Judge, Loss, SaCommand, SaLabel, TicketStore, Withdrawal, labels_affected},
     signature::KeyKind,
 };
 use evergate_model::{Secret, UnixMillis};
@@ -36,6 +36,26 @@ pub(super) struct World {
 }
 
 impl World {
+    fn losses(&self, end: &End) -> Vec<Loss> {
+        let judge = Judge::new(Arc::new(self.policy.clone()), self.crls.clone());
+        let users = |name: &str| self.users.get(name).cloned();
+        let owners = |name: &str| end.tickets.owner_of(name);
+        judge.losses(&self.record, &users, &owners, self.now)
+    }
+
+    /// Whether a member would check the SA after the changes that led from an end to this world.
+    fn is_noticed(&self, end: &End) -> bool {
+        let has_user_changed = |label: &SaLabel| match label {
+            SaLabel::Peer(name) => self.users.get(name) != end.tickets.users.get(name),
+            _ => false,
+        };
+        let labels = self.record.labels();
+        labels_affected(&end.policy, &self.policy).is_none_or(|all| !all.is_disjoint(&labels))
+            || labels.iter().any(has_user_changed)
+            || self.record != *end.established()
+            || !(self.crls.held.is_empty() && self.crls.fetched.is_empty())
+    }
+
     fn own(&mut self) -> &mut Connection {
         self.policy.connections.iter_mut().last().unwrap()
     }
@@ -81,15 +101,14 @@ pub(super) fn losses(end: &End, change: impl FnOnce(&mut World)) -> Vec<Loss> {
         crls: KnownCrls::default(),
         now: end.tickets.calendar,
     };
+    let before = world.losses(end);
     change(&mut world);
-    let judge = Judge::new(Arc::new(world.policy), world.crls);
-    let users = |name: &str| world.users.get(name).cloned();
-    judge.losses(
-        &world.record,
-        &users,
-        &|name| end.tickets.owner_of(name),
-        world.now,
-    )
+    let after = world.losses(end);
+    assert!(
+        after.is_empty() || after == before || world.is_noticed(end),
+        "nothing would make a member check this SA: {after:?}"
+    );
+    after
 }
 
 #[track_caller]
