@@ -153,7 +153,7 @@ impl GatewayService {
         let policy = self.parts.policy.load();
         policy
             .connections
-            .templates()
+            .iter()
             .any(|c| c.crash_detection != CrashDetection::No)
     }
 }
