@@ -1,7 +1,7 @@
 //! Limits of the replicated state: nothing in it grows without one.
 
 evergate_catalog::limits! {
-    /// IKE SAs, closed and half-open ones included. Ten times what one cluster is meant to serve,
+    /// IKE SAs, closed and half-open ones included. Five times what one cluster is meant to serve,
     /// and about 4 GB of records.
     pub const MAX_SAS: usize = 1_000_000;
 
@@ -74,8 +74,8 @@ evergate_catalog::limits! {
     /// Tickets of interrupted IKE SAs. Further peers come back with a full handshake.
     pub const MAX_SUSPENDED: usize = 100_000;
 
-    /// Accounting Stop records that wait for a server's acknowledgement. As many as one cluster is
-    /// meant to serve, and about 30 MB; further ones are dropped and counted.
+    /// Accounting Stop records that wait for a server's acknowledgement. They take about 30 MB;
+    /// further ones are dropped and counted.
     pub const MAX_UNSENT_STOPS: usize = 100_000;
 
     /// Disconnect and CoA requests in ten minutes. Each is remembered against replays; this allows
@@ -123,8 +123,12 @@ evergate_catalog::limits! {
     /// another large change may begin.
     pub const STAGING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-    /// Users that the API adds. As many as one cluster is meant to serve.
-    pub const MAX_USERS: usize = 100_000;
+    /// Users that the API adds. A quarter more than one cluster is meant to serve.
+    pub const MAX_USERS: usize = 250_000;
+
+    /// Users that the API adds until an upgrade from 0.1.0 is finalised. Members of that release
+    /// refuse further ones.
+    pub const MAX_USERS_OF_FIRST_FORMAT: usize = 100_000;
 
     /// Removed users beyond which no new user name is accepted. A removed user that was forgotten
     /// could log in again; existing users can still be removed.
@@ -140,8 +144,7 @@ evergate_catalog::limits! {
     /// history. Reconnecting in a loop must not erase the history of others.
     pub const MAX_HOLDINGS_EACH: usize = 512;
 
-    /// Devices of the portal, of all people together. Three for each user that a cluster is meant
-    /// to serve, and about 60 MB.
+    /// Devices of the portal, of all people together. They take about 60 MB.
     pub const MAX_DEVICES: usize = 300_000;
     /// Sessions of one person at the portal. A further one displaces the oldest.
     pub const MAX_PORTAL_SESSIONS: usize = 8;

@@ -2,7 +2,8 @@
 
 use crate::{
     command::{Outcome, Refusal},
-    limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS},
+    format_version::FormatVersion,
+    limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS, MAX_USERS_OF_FIRST_FORMAT},
     state::State,
 };
 use evergate_ike::policy::{AccessChange, AccessShift, Policy, User};
@@ -163,10 +164,9 @@ impl State {
         })
     }
 
-    /// The bars under a new policy: including bars on the users that the policy removes, and on
-    /// users that would gain access because something was removed.
-    fn bars_under(&self, policy: &Policy) -> Bars {
-        let mut bars = self.body.bars.clone();
+    /// The present `bars` under a new policy: including bars on the users that the policy removes,
+    /// and on users that would gain access because something was removed.
+    fn bars_under(&self, mut bars: Bars, policy: &Policy) -> Bars {
         for (name, user, shift) in self.access_under(policy) {
             bars.follow(name, user, shift);
         }
@@ -182,7 +182,7 @@ impl State {
             mut removed,
             suspended,
             ..
-        } = self.bars_under(policy);
+        } = self.bars_under(self.body.bars.clone(), policy);
         removed.extend(suspended.into_keys());
         removed
     }
@@ -197,7 +197,8 @@ impl State {
             self.release_removed(name);
         }
         self.body.people.follow_policy(&policy.access);
-        self.body.bars = self.bars_under(policy);
+        let bars = std::mem::take(&mut self.body.bars);
+        self.body.bars = self.bars_under(bars, policy);
         for name in only_in(&present, policy) {
             // The entry that was hidden would otherwise admit the user again.
             let hidden = self.body.users.remove(name);
@@ -205,6 +206,14 @@ impl State {
             self.body.leases.change_user(hidden.as_ref(), None)?;
         }
         Ok(())
+    }
+
+    /// The number of users that the API may add. All members must decide alike.
+    pub(crate) fn max_users(&self) -> usize {
+        match self.format_version() {
+            FormatVersion::FIRST => MAX_USERS_OF_FIRST_FORMAT,
+            _ => MAX_USERS,
+        }
     }
 
     /// Replaces a user, provided that the entry is still as the proposer saw it, so that no
@@ -215,13 +224,17 @@ impl State {
         expected: Option<&User>,
         user: Option<&User>,
     ) -> Result<Outcome, Refusal> {
+        let max_users = self.max_users();
         let policy = &self.body.revisions.current.policy;
         let users = &mut self.body.users;
         let bars = &mut self.body.bars;
         if users.get(name) != expected || policy.users.contains_key(name) {
             return Err(Refusal::StaleUser(name.to_owned()));
         }
-        let is_full = expected.is_none() && user.is_some() && users.len() >= MAX_USERS;
+        let is_full = expected.is_none() && user.is_some() && users.len() >= max_users;
+        if is_full && max_users < MAX_USERS {
+            return Err(Refusal::Limit("users before the upgrade is finalised"));
+        }
         if is_full || name.len() > MAX_NAME {
             return Err(Refusal::Limit("users"));
         }

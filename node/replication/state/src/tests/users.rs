@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Bar, Refusal,
-    limits::{MAX_REMOVED_USERS, MAX_USERS},
+    limits::{MAX_REMOVED_USERS, MAX_USERS, MAX_USERS_OF_FIRST_FORMAT},
 };
 use evergate_ike::policy::User;
 
@@ -72,7 +72,14 @@ fn a_user_of_the_policy_hides_one_that_was_added() {
 #[test]
 fn users_are_limited_but_can_still_be_changed() {
     let mut state = State::default();
-    state.body.users = (0..MAX_USERS).map(|n| (n.to_string(), user("a"))).collect();
+    let users = |count| (0..count).map(|n| (n.to_string(), user("a"))).collect();
+    state.body.format_version = crate::FormatVersion::FIRST;
+    state.body.users = users(MAX_USERS_OF_FIRST_FORMAT);
+    let not_yet = Outcome::Refused(Refusal::Limit("users before the upgrade is finalised"));
+    assert_eq!(set(&mut state, "bob", None, Some("a")), not_yet);
+    state.body.format_version = crate::FormatVersion::SECOND;
+    assert_eq!(set(&mut state, "bob", None, Some("a")), Outcome::Applied);
+    state.body.users = users(MAX_USERS);
     let full = Outcome::Refused(Refusal::Limit("users"));
     assert_eq!(set(&mut state, "carol", None, Some("a")), full);
     assert_eq!(set(&mut state, "0", Some("a"), Some("b")), Outcome::Applied);
