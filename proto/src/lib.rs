@@ -29,6 +29,10 @@ pub mod portal {
 /// The encoded `FileDescriptorSet` of the administration services, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");
 
+/// The size of a response that clients of the administration API accept, in bytes. A diff can hold
+/// two of the largest policy documents.
+pub const MAX_RESPONSE: usize = 64 << 20;
+
 /// The name of the file beside the portal's socket that exists while the policy has a portal.
 /// `evergate-portal.path` starts the portal when it appears, and the portal ends when it goes.
 pub const PORTAL_MARKER: &str = "wanted";

@@ -19,9 +19,6 @@ const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// The interval of pings. A member that leaves one unanswered for twice as long counts as dead.
 const PING: Duration = Duration::from_secs(2);
 
-/// Size of a response, in bytes. That to a large document names every entry that has changed.
-const MAX_RESPONSE: usize = 64 << 20;
-
 /// The pause between attempts to reach a member that is not running.
 const RECONNECT: Duration = Duration::from_millis(100);
 
@@ -47,7 +44,9 @@ impl LocalMember {
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PING * 2);
         let client = AdminClient::new(endpoint.connect_lazy());
-        Ok(Self(client.max_decoding_message_size(MAX_RESPONSE)))
+        Ok(Self(
+            client.max_decoding_message_size(evergate_proto::MAX_RESPONSE),
+        ))
     }
 
     /// A client for any call.

@@ -37,7 +37,7 @@ use tonic::{service::Routes, transport::Server};
 
 evergate_catalog::limits! {
     /// Size of a policy document, in bytes. This bounds the memory for a request.
-    const MAX_DOCUMENT: usize = 16 << 20;
+    const MAX_DOCUMENT: usize = 32 << 20;
 }
 
 /// Idle time after which a client over TCP is pinged, and the time that it has to answer. A client

@@ -29,9 +29,6 @@ use tonic::{
 /// Time to connect to one member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Size of a response, in bytes. That to a large document names every entry that has changed.
-const MAX_RESPONSE: usize = 64 << 20;
-
 /// Idle time after which a member is pinged over TCP, and the time that it has to answer.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
@@ -129,7 +126,8 @@ pub(super) async fn connect_from(arguments: &CtlArgs, first: usize) -> Result<Cl
 }
 
 fn client(channel: Channel, bearer: Bearer) -> Client {
-    AdminClient::with_interceptor(channel, bearer).max_decoding_message_size(MAX_RESPONSE)
+    AdminClient::with_interceptor(channel, bearer)
+        .max_decoding_message_size(evergate_proto::MAX_RESPONSE)
 }
 
 /// The URI is a placeholder: the connectors know where to go.

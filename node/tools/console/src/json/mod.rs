@@ -37,7 +37,7 @@ evergate_catalog::limits! {
 
     /// Size of a JSON request of an administrator, in bytes. The largest policy document fits, with
     /// its escapes.
-    const MAX_BODY: usize = 32 << 20;
+    const MAX_BODY: usize = 48 << 20;
 
     /// JSON requests above the size for other roles that a console handles at once. This bounds
     /// their memory.
@@ -45,7 +45,7 @@ evergate_catalog::limits! {
 
     /// Size of a message from the member that a console translates to JSON, in bytes. A diff can
     /// hold two of the largest policy documents.
-    const MAX_RESPONSE: usize = 64 << 20;
+    const MAX_RESPONSE: usize = evergate_proto::MAX_RESPONSE;
 }
 
 /// The path of a call, without its name.
