@@ -13,12 +13,14 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client, Config, Resource,
+    api::ListParams,
     core::PartialObjectMeta,
     runtime::{
         events::{Event, EventType, Recorder},
         watcher,
     },
 };
+use serde::de::DeserializeOwned;
 use std::{
     fmt::Debug,
     net::{IpAddr, SocketAddr},
@@ -47,6 +49,9 @@ const WATCH_PAUSE: Duration = Duration::from_secs(2);
 
 /// The longest note that the API server accepts in an event, in bytes.
 const MAX_NOTE: usize = 1024;
+
+/// The most objects that one call lists.
+const PAGE: u32 = 1000;
 
 /// A kind of object that lives in a namespace.
 pub(crate) trait Namespaced:
@@ -129,6 +134,26 @@ impl ApiServer {
         let error = ApiError::Failed(purpose, cause);
         self.fail(&error);
         Err(error)
+    }
+
+    /// Lists objects in pages, so that each call meets its deadline. All pages are of one version
+    /// of the API server's store.
+    pub(crate) async fn list<K: Namespaced + DeserializeOwned>(
+        &self,
+        purpose: &'static str,
+        which: ListParams,
+    ) -> Result<Vec<K>, ApiError> {
+        let objects = self.objects::<K>();
+        let mut which = which.limit(PAGE);
+        let mut all = Vec::new();
+        loop {
+            let page = self.call(purpose, objects.list(&which)).await?;
+            all.extend(page.items);
+            which.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if which.continue_token.is_none() {
+                return Ok(all);
+            }
+        }
     }
 
     /// Whether all recent calls succeeded.

@@ -56,8 +56,13 @@ const SURVEY_REST: u32 = 50;
 /// The most statuses written in a round, so that a new policy does not wait behind thousands.
 const WRITES_PER_ROUND: usize = 100;
 
-/// The deadline for applying a policy.
+/// The pause after reading all objects, as a multiple of its duration. Each status that is written
+/// counts as a change, and thousands of objects must not be read again for every few of them.
+const READ_REST: u32 = 4;
+
+/// The deadline for applying a policy, and what each of its bytes adds: 10 s for each megabyte.
 const APPLY_DEADLINE: Duration = Duration::from_secs(10);
+const APPLY_DEADLINE_PER_BYTE: Duration = Duration::from_micros(10);
 
 /// The outcome of merging and applying one revision of the sources.
 struct Decision {
@@ -79,6 +84,8 @@ struct Term {
     pods: Option<u32>,
     /// The time when the sources must be read again; `None` for at once.
     read_due: Option<Instant>,
+    /// The time before which the sources of the decision are not read again.
+    resting_until: Option<Instant>,
     decision: Option<Decision>,
     /// The time when the SAs must be listed again; `None` for at once.
     survey_due: Option<Instant>,
@@ -179,14 +186,17 @@ impl PolicyReconciler {
         {
             term.read_due = None;
         }
-        if is_due(term.read_due) {
+        if is_due(term.read_due) && is_due(term.resting_until) {
+            let started = Instant::now();
             term.sources = source::read(&self.api, resources).await?;
+            let rest = started.elapsed() * READ_REST;
             if term.sources.is_empty() {
                 return Ok(());
             }
             term.pods = siblings::share(&mut term.sources, &self.member, release).await?;
             self.decide(term, version).await?;
             term.read_due = Some(Instant::now() + RESYNC);
+            term.resting_until = Some(Instant::now() + rest);
         }
         self.survey(term).await?;
         Ok(self.report(term).await?)
@@ -252,7 +262,8 @@ impl PolicyReconciler {
             force: true,
             ..ApplyConfigRequest::default()
         };
-        let request = within(APPLY_DEADLINE, request);
+        let bytes = u32::try_from(request.toml.len()).unwrap_or(u32::MAX);
+        let request = within(APPLY_DEADLINE + APPLY_DEADLINE_PER_BYTE * bytes, request);
         let applied = match self.member.admin().apply_config(request).await {
             Ok(applied) => applied.into_inner(),
             Err(status) => {
@@ -311,20 +322,12 @@ impl PolicyReconciler {
     async fn report(&self, term: &mut Term) -> Result<(), ApiError> {
         let verdicts = term.decision.iter().flat_map(|d| &d.verdicts);
         let mut writes = 0;
-        for (source, verdict) in term.sources.iter().zip(verdicts) {
-            let Some(resource) = source
-                .resource
-                .as_ref()
-                .filter(|_| writes < WRITES_PER_ROUND)
-            else {
-                continue;
-            };
-            let usage = term.tunnels.of(source);
-            if status::update(&self.api, (source, resource), verdict, usage).await? {
-                writes += 1;
-                // The next write needs the version that this one made.
-                term.read_due = None;
+        for (source, verdict) in term.sources.iter_mut().zip(verdicts) {
+            if writes == WRITES_PER_ROUND {
+                break;
             }
+            let usage = term.tunnels.of(source);
+            writes += usize::from(status::update(&self.api, source, verdict, usage).await?);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use crate::{
     files::write_private,
 };
 use k8s_openapi::api::core::v1::Secret;
-use kube::{ResourceExt, api::ListParams};
+use kube::{ResourceExt, api::ListParams, core::PartialObjectMeta};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -25,8 +25,7 @@ impl Secrets {
         wanted: &BTreeSet<&SecretFile>,
     ) -> Result<(), ApiError> {
         let secrets = api.objects::<Secret>();
-        let all = ListParams::default();
-        let listed = api.call("list Secrets", secrets.list_metadata(&all));
+        let listed = api.list::<PartialObjectMeta<Secret>>("list Secrets", ListParams::default());
         let wanted: BTreeSet<&String> = wanted.iter().map(|file| &file.secret).collect();
         let mut versions: BTreeMap<String, Option<String>> = listed
             .await?

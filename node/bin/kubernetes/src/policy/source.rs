@@ -192,9 +192,7 @@ pub(super) async fn read(api: &ApiServer, custom_resources: bool) -> Result<Vec<
 /// The release's objects of a kind, by name.
 async fn list<K: Namespaced + DeserializeOwned>(api: &ApiServer) -> Result<Vec<K>, ApiError> {
     let which = ListParams::default().labels(&api.release.selector());
-    let objects = api.objects::<K>();
-    let listed = api.call("list the policy's objects", objects.list(&which));
-    let mut items = listed.await?.items;
+    let mut items = api.list::<K>("list the policy's objects", which).await?;
     items.sort_by_key(ResourceExt::name_any);
     Ok(items)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     document::Rejection,
-    source::{Kind, ResourceState, Source},
+    source::{Kind, Source},
     tunnels::Usage,
     verdict::Verdict,
 };
@@ -107,10 +107,13 @@ pub(super) async fn announce(api: &ApiServer, source: &Source, key: &str, verdic
 /// Brings a custom resource's status up to date, and returns whether that took a write.
 pub(super) async fn update(
     api: &ApiServer,
-    (source, resource): (&Source, &ResourceState),
+    source: &mut Source,
     verdict: &Verdict,
     usage: Option<Usage>,
 ) -> Result<bool, ApiError> {
+    let Some(resource) = &mut source.resource else {
+        return Ok(false);
+    };
     let before = &resource.status;
     let mut status = ResourceStatus {
         conditions: Vec::new(),
@@ -141,13 +144,17 @@ pub(super) async fn update(
     }
     let version = &source.object.resource_version;
     let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
-    match source.kind {
-        Kind::Connection => write::<VpnConnection>(api, source.name(), patch).await?,
-        Kind::Authority => write::<VpnAuthority>(api, source.name(), patch).await?,
-        Kind::Pool => write::<VpnPool>(api, source.name(), patch).await?,
-        Kind::User(_) => write::<VpnUser>(api, source.name(), patch).await?,
+    let name = source.object.name.as_deref().unwrap_or_default();
+    let written = match source.kind {
+        Kind::Connection => write::<VpnConnection>(api, name, patch).await?,
+        Kind::Authority => write::<VpnAuthority>(api, name, patch).await?,
+        Kind::Pool => write::<VpnPool>(api, name, patch).await?,
+        Kind::User(_) => write::<VpnUser>(api, name, patch).await?,
         Kind::ConfigMap(_) => return Ok(false),
-    }
+    };
+    resource.status = status;
+    // The next write needs the version that this one has made.
+    source.object.resource_version = written.or(version.clone());
     for Observation {
         kind,
         holds,
@@ -162,15 +169,20 @@ pub(super) async fn update(
     Ok(true)
 }
 
-async fn write<K: Namespaced>(api: &ApiServer, name: &str, patch: Value) -> Result<(), ApiError> {
+/// Returns the object's new version, unless the object is gone.
+async fn write<K: Namespaced>(
+    api: &ApiServer,
+    name: &str,
+    patch: Value,
+) -> Result<Option<String>, ApiError> {
     let objects = api.objects::<PartialObjectMeta<K>>();
     let options = PatchParams::default();
     let patch = Patch::Merge(patch);
     let patched = async {
         match objects.patch_status(name, &options, &patch).await {
             // An object that was deleted meanwhile is no fault of the API server.
-            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-            outcome => outcome.map(drop),
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
+            outcome => outcome.map(|object| object.metadata.resource_version),
         }
     };
     api.call("write a status", patched).await
