@@ -23,9 +23,15 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
     time::Instant,
 };
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{Level, enabled};
 
 evergate_catalog::limits! {
+    /// IKE_SA_INIT requests that are admitted and not yet answered, and likewise signatures that
+    /// wait for a CPU. Further requests are dropped before their key exchange, so that handshakes
+    /// which have begun are completed, and established SAs find room in the workers' queues.
+    const MAX_BACKLOG: usize = 256;
+
     /// Responses per second to other IKE versions. Prevents reflection attacks.
     const VERSION_ANSWERS: u32 = 5;
 
@@ -37,6 +43,8 @@ evergate_catalog::limits! {
 pub struct AdmissionControl {
     /// Bounds half-open SAs.
     pub(crate) half_open: Arc<HalfOpenLimits>,
+    /// Bounds the IKE_SA_INIT requests between their admission and the commit of their SAs.
+    unanswered: Arc<Semaphore>,
     /// The secrets of stateless cookies.
     pub cookies: ArcSwap<CookieSecrets>,
     /// Bounds answers to requests of another major version.
@@ -61,6 +69,7 @@ impl AdmissionControl {
     pub fn new(limits: HalfOpenConfig, cookies: CookieSecrets) -> Self {
         Self {
             half_open: HalfOpenLimits::new(limits),
+            unanswered: Arc::new(Semaphore::new(MAX_BACKLOG)),
             cookies: ArcSwap::from_pointee(cookies),
             version_answers: RateLimit::per_second(VERSION_ANSWERS),
             unauth_log_limit: Arc::new(RateLimit::per_second(UNAUTH_LOG_RATE)),
@@ -68,6 +77,13 @@ impl AdmissionControl {
             drops: IkeDrops::default(),
             redirects: RedirectCounters::default(),
         }
+    }
+
+    /// Gives a new handshake its turn, unless those that have begun must catch up first, or so many
+    /// `signatures` are waiting. The turn lasts until IKE_SA_INIT is answered.
+    pub(crate) fn take_turn(&self, signatures: usize) -> Option<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.unanswered).try_acquire_owned();
+        turn.ok().filter(|_| signatures < MAX_BACKLOG)
     }
 
     /// The sources that have reached `block_threshold`, each with its number of half-open IKE SAs.

@@ -18,7 +18,7 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, SaId};
 use std::{sync::Arc, time::Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// A received IKE_SA_INIT request.
 pub(crate) struct IncomingInit {
@@ -40,6 +40,7 @@ pub(crate) struct IncomingInit {
 struct AcceptedInit {
     request: IncomingInit,
     sa: SaId,
+    turn: OwnedSemaphorePermit,
     permit: Permit,
     claim: InitClaim,
     trace: HandshakeTrace,
@@ -123,6 +124,10 @@ impl IncomingInit {
                 &"too many key exchanges are queued",
             );
         }
+        let Some(turn) = admission.take_turn(service.parts.authenticator.backlog()) else {
+            let why = "earlier handshakes are still being completed";
+            return self.dropped(IkeDrop::UnauthenticatedBusy, &why);
+        };
         let sa = random_spi();
         let evict = service.evictor(sa);
         let permit = admission
@@ -146,6 +151,7 @@ impl IncomingInit {
             trace,
             request: self,
             sa,
+            turn,
             permit,
             claim,
         };
@@ -245,6 +251,7 @@ impl AcceptedInit {
         self.trace.phase("queue");
         let new_sa = NewSa {
             record: *record,
+            turn: self.turn,
             permit: self.permit,
             claim: self.claim,
             trace: self.trace,

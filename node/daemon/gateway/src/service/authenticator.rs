@@ -16,6 +16,9 @@ pub type FetchedCrls = BTreeMap<String, Vec<Arc<Crl>>>;
 
 /// Creates our signatures and verifies peers. Both may be slow, and neither blocks the caller.
 pub trait Authenticator: Send + Sync {
+    /// The number of signatures and verifications that wait for a CPU.
+    fn backlog(&self) -> usize;
+
     /// Signs with the named private key. Logs the error and returns `None` on failure.
     fn sign(
         &self,

@@ -19,7 +19,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 evergate_catalog::limits! {
     /// Queued messages per worker. More would be answered too late.
@@ -117,6 +117,8 @@ pub(crate) enum WorkerMessage {
 pub(crate) struct NewSa {
     /// The SA.
     pub(crate) record: Record,
+    /// The handshake's [turn](crate::admission::AdmissionControl::take_turn).
+    pub(crate) turn: OwnedSemaphorePermit,
     /// The SA's half-open permit.
     pub(crate) permit: Permit,
     /// Keeps the SA's IKE_SA_INIT request from creating a second SA.

@@ -20,7 +20,7 @@ use evergate_model::SaId;
 use evergate_state::{Command, State};
 use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc, time::Instant};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 impl Worker {
     /// Adds a half-open SA. Like any other response, the IKE_SA_INIT response waits for the commit:
@@ -29,6 +29,7 @@ impl Worker {
     pub(super) fn add_half_open(&mut self, new_sa: NewSa) {
         let NewSa {
             record,
+            turn,
             permit,
             claim,
             trace,
@@ -57,7 +58,7 @@ impl Worker {
         slot.permit = Some(Box::new(permit));
         slot.claim = Some(claim);
         slot.trace = trace;
-        self.propose_new(slot, record, effects.collect());
+        self.propose_new(slot, record, effects.collect(), Some(turn));
     }
 
     /// Evicts an SA, unless its peer has authenticated in the meantime.
@@ -73,8 +74,14 @@ impl Worker {
         }
     }
 
-    /// Adds a new SA and proposes its first record.
-    fn propose_new(&mut self, mut slot: SaSlot, record: Arc<Record>, effects: Vec<Effect>) {
+    /// Adds a new SA and proposes its first record. The `turn` ends with the commit.
+    fn propose_new(
+        &mut self,
+        mut slot: SaSlot,
+        record: Arc<Record>,
+        effects: Vec<Effect>,
+        turn: Option<OwnedSemaphorePermit>,
+    ) {
         let id = record.id;
         let records = vec![record];
         let proposal = self.service.parts.log.propose(Command::PutSas {
@@ -88,7 +95,10 @@ impl Worker {
             before: None,
         }));
         self.insert(id, slot);
-        let put = move |outcome| WorkerCompletion::Put { sa: id, outcome };
+        let put = move |outcome| {
+            drop(turn);
+            WorkerCompletion::Put { sa: id, outcome }
+        };
         self.await_outcome(id, proposal.map(put).boxed());
     }
 
@@ -205,7 +215,7 @@ impl Worker {
             service.parts.events.watch(id, watcher);
         }
         // Once the record is committed, the SA's own timer sends the message.
-        self.propose_new(slot, record, Vec::new());
+        self.propose_new(slot, record, Vec::new(), None);
         let _ = reply.send(Ok(id));
     }
 }

@@ -41,8 +41,14 @@ pub struct MemberAuthenticator {
     responders: Arc<OcspCache>,
     dns_keys: Arc<DnsKeyCache>,
     radius: Arc<Radius>,
-    /// Limits the number of busy threads. The number of half-open SAs bounds the waiters.
-    threads: Arc<Semaphore>,
+    threads: Arc<Threads>,
+}
+
+/// Limits the number of busy threads.
+struct Threads {
+    free: Semaphore,
+    /// Each operation that waits for a thread holds a reference.
+    waiting: Arc<()>,
 }
 
 impl MemberAuthenticator {
@@ -55,7 +61,10 @@ impl MemberAuthenticator {
             responders: Arc::default(),
             dns_keys: Arc::default(),
             radius,
-            threads: Arc::new(Semaphore::new(processors)),
+            threads: Arc::new(Threads {
+                free: Semaphore::new(processors),
+                waiting: Arc::default(),
+            }),
         }
     }
 
@@ -78,6 +87,10 @@ impl MemberAuthenticator {
 }
 
 impl Authenticator for MemberAuthenticator {
+    fn backlog(&self) -> usize {
+        Arc::strong_count(&self.threads.waiting) - 1
+    }
+
     fn sign(
         &self,
         policy: Arc<Policy>,
@@ -226,7 +239,7 @@ impl FetchedRevocations {
     /// Logs the CRLs that were fetched for a chain but turned out to be unusable.
     async fn complain(
         &self,
-        threads: &Arc<Semaphore>,
+        threads: &Arc<Threads>,
         cache: &CrlCache,
         chain: Box<VerifiedIdentity>,
         now: UnixMillis,
@@ -255,10 +268,12 @@ impl FetchedRevocations {
 
 /// Runs work on a blocking thread. Returns `None` if it panics or the process is stopping.
 async fn run_blocking<T: Send + 'static>(
-    threads: Arc<Semaphore>,
+    threads: Arc<Threads>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let _permit = threads.acquire_owned().await.ok()?;
+    let waiting = Arc::clone(&threads.waiting);
+    let _permit = threads.free.acquire().await.ok()?;
+    drop(waiting);
     Task::contained("credentials")
         .spawn_blocking(work)
         .await

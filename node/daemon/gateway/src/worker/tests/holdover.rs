@@ -103,7 +103,7 @@ async fn a_rekey_is_refused_while_a_request_that_widens_the_window_awaits_its_co
     agree(&a, &b).await;
     b.disk.hang();
     command(&b, SaCommand::RekeyChild(b.only().1)).await;
-    until("the request awaits its commit", || b.disk.is_awaited()).await;
+    until("the request awaits its commit", || b.disk.awaited() > 0).await;
     b.set_majority(false);
     command(&a, SaCommand::RekeyChild(a.only().1)).await;
     until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
@@ -137,7 +137,7 @@ async fn a_rekey_whose_commit_the_outage_interrupts_is_refused_and_taken_back() 
     let before = b.sending();
     b.disk.hang();
     command(&a, SaCommand::RekeyChild(a.only().1)).await;
-    until("the rekey awaits its commit", || b.disk.is_awaited()).await;
+    until("the rekey awaits its commit", || b.disk.awaited() > 0).await;
     b.set_majority(false);
     until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
     b.set_majority(true);
@@ -171,7 +171,7 @@ async fn an_ike_rekey_whose_commit_the_outage_interrupts_is_refused_and_undone()
     let before = a.only();
     b.disk.hang();
     command(&a, SaCommand::RekeyIke).await;
-    until("the rekey awaits its commit", || b.disk.is_awaited()).await;
+    until("the rekey awaits its commit", || b.disk.awaited() > 0).await;
     b.set_majority(false);
     until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
     b.set_majority(true);

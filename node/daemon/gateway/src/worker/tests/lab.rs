@@ -86,9 +86,9 @@ impl Disk {
         assert_eq!(self.commit(put).unwrap(), Outcome::Applied);
     }
 
-    /// Whether a proposal waits for a disk that hangs.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.0.hangs.receiver_count() > 0
+    /// The number of proposals that wait for a disk that hangs.
+    pub(super) fn awaited(&self) -> usize {
+        self.0.hangs.receiver_count()
     }
 
     /// The number of tasks that wait for entries.
@@ -177,6 +177,10 @@ impl Replicated for Disk {
 struct Nobody;
 
 impl Authenticator for Nobody {
+    fn backlog(&self) -> usize {
+        0
+    }
+
     fn sign(
         &self,
         _: Arc<Policy>,

@@ -119,6 +119,31 @@ async fn unauthenticated_key_exchanges_keep_no_peer_waiting() {
 }
 
 #[tokio::test]
+async fn no_key_exchange_is_made_while_earlier_handshakes_wait_for_the_log() {
+    let net = Arc::new(Net::default());
+    let (from, to, message) = first_message(&net, "192.0.2.77").await;
+    let b = Host::start(&net, B, &(limits(0, 0) + &config(B, "0.0.0.0/0", ""))).await;
+    b.disk.hang();
+    let dropped = || {
+        let mut all = b.service.parts.admission.drops.nonzero();
+        all.find(|(what, _)| *what == "unauthenticated_busy")
+            .map_or(0, |(_, n)| usize::try_from(n).unwrap())
+    };
+    for wave in 1..=10u8 {
+        for client in 0..40 {
+            let mut message = message.clone();
+            message[..2].copy_from_slice(&[wave, client]);
+            net.send(from, to, &message);
+        }
+        until("each is proposed or dropped", || {
+            b.disk.awaited() + dropped() >= usize::from(wave) * 40
+        })
+        .await;
+    }
+    assert!(b.disk.awaited() <= 256, "{}", b.disk.awaited());
+}
+
+#[tokio::test]
 async fn cookies_are_demanded_under_load_and_sources_are_limited() {
     let net = Arc::new(Net::default());
     let (from, to, message) = first_message(&net, "192.0.2.77").await;
