@@ -36,26 +36,20 @@ pub struct Retries {
 }
 
 impl DownChildren {
-    /// Adds newly missing targets, and keeps earlier ones that are `still` missing.
-    pub(crate) fn note(&self, news: Vec<Target>, still: impl Fn(&Target) -> bool) {
+    /// Records that a child is missing after these attempts, or with `None` that it is not.
+    pub(crate) fn set(&self, target: &Target, retries: Option<Retries>) {
         let mut lacking = self.0.lock();
-        lacking.retain(|target, _| still(target));
-        for target in news {
-            let lack = DownChild {
-                target: target.clone(),
-                since: Instant::now(),
-                why: None,
-                retries: Retries::default(),
-            };
-            lacking.entry(target).or_insert(lack);
-        }
-    }
-
-    /// Updates the attempts of all missing Child SAs.
-    pub(crate) fn retried(&self, retries: impl Fn(&Target) -> Option<Retries>) {
-        for (target, lack) in self.0.lock().iter_mut() {
-            lack.retries = retries(target).unwrap_or_default();
-        }
+        let Some(retries) = retries else {
+            lacking.remove(target);
+            return;
+        };
+        let lack = lacking.entry(target.clone()).or_insert_with(|| DownChild {
+            target: target.clone(),
+            since: Instant::now(),
+            why: None,
+            retries,
+        });
+        lack.retries = retries;
     }
 
     /// Records why a connection attempt failed.
@@ -83,9 +77,12 @@ mod tests {
         let lacking = DownChildren::default();
         let target = |connection: &str, child: &str| (connection.to_owned(), child.to_owned());
         let all = ["a", "b", "ba"].map(|c| target(c, "x"));
-        lacking.note(all.to_vec(), |_| true);
+        let retries = Some(Retries::default());
+        all.iter().for_each(|target| lacking.set(target, retries));
         lacking.failed("b", &"no");
-        lacking.note(vec![target("b", "y")], |t| t.0 != "a");
+        lacking.set(&target("b", "x"), retries);
+        lacking.set(&target("b", "y"), retries);
+        lacking.set(&target("a", "x"), None);
         let said: Vec<_> = lacking
             .all()
             .into_iter()

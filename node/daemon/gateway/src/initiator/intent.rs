@@ -101,11 +101,33 @@ pub(super) enum ChildStatus {
     Up,
 }
 
+impl ChildStatus {
+    /// The IKE SA in which the Child SA can be created.
+    pub(super) fn ike_sa(self) -> Option<SaId> {
+        match self {
+            Self::IkeUp(sa) => Some(sa),
+            Self::Down | Self::Pending | Self::Up => None,
+        }
+    }
+}
+
+/// What has happened to a child since the last check.
+#[derive(Debug, Default)]
+pub(super) struct ChildNews {
+    /// The reason why a Child SA has ended.
+    pub(super) ended: Option<CloseReason>,
+    /// Whether events were missed, so that a Child SA may have ended for any reason.
+    pub(super) missed: bool,
+    /// Packets that had no Child SA.
+    pub(super) traffic: Vec<TriggerFlow>,
+}
+
 /// The desired state and retry state of a configured child.
 #[derive(Debug)]
 pub(super) struct ChildIntent {
     pub(super) actions: Actions,
     pub(super) mode: IntentMode,
+    pub(super) news: ChildNews,
     /// The packet that triggered an acquire, if any.
     pub(super) triggered: Option<TriggerFlow>,
     /// Backoff for packets that requested additional Child SAs.
@@ -121,8 +143,6 @@ pub(super) struct ChildIntent {
     pub(super) attempts: u32,
     /// Whether all attempts are used up.
     pub(super) gave_up: bool,
-    /// Whether the child is reported as missing in [`crate::initiator::down::DownChildren`].
-    pub(super) reported_missing: bool,
     /// Whether the child was up at the last check.
     pub(super) was_up: bool,
     /// The earliest time of the next attempt, and the delay leading up to it.
@@ -134,6 +154,7 @@ impl ChildIntent {
         Self {
             actions,
             mode: actions.start.into(),
+            news: ChildNews::default(),
             triggered: None,
             backoff: narrowing::AcquireBackoff::default(),
             acts: true,
@@ -142,10 +163,23 @@ impl ChildIntent {
             busy: false,
             attempts: 0,
             gave_up: false,
-            reported_missing: false,
             was_up: false,
             next: None,
         }
+    }
+
+    /// Applies the news. If the child is still up, any closed SA was replaced.
+    pub(super) fn take_news(&mut self, status: ChildStatus) {
+        let news = std::mem::take(&mut self.news);
+        let was_up = std::mem::replace(&mut self.was_up, status == ChildStatus::Up);
+        if status >= ChildStatus::Pending {
+            return;
+        }
+        if news.ended.is_some() || (news.missed && was_up) {
+            self.up();
+            self.mode = self.actions.after(news.ended);
+        }
+        self.triggered = news.traffic.last().copied().or(self.triggered);
     }
 
     /// Carries out `dpd_action` beside a Child SA that is kept although its peer does not answer.
@@ -189,15 +223,17 @@ impl ChildIntent {
         }
     }
 
-    /// Returns whether an attempt is due, and if so doubles the delay. `jitter`, from 0 to 1,
-    /// spreads out children that failed together.
-    pub(super) fn due(&mut self, now: Instant, jitter: f64) -> bool {
+    /// Whether an attempt is due.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
         let has_traffic = self.triggered.is_some();
         let wanted =
             self.mode == IntentMode::Wanted || (self.mode == IntentMode::Trapped && has_traffic);
-        if self.busy || !wanted || self.next.is_some_and(|(at, _)| at > now) {
-            return false;
-        }
+        wanted && !self.busy && self.next.is_none_or(|(at, _)| at <= now)
+    }
+
+    /// Counts an attempt, and doubles the delay. `jitter`, from 0 to 1, spreads out children that
+    /// failed together.
+    pub(super) fn attempt(&mut self, now: Instant, jitter: f64) {
         let wait = match self.next {
             Some((_, wait)) => (wait * 2).min(LONGEST_WAIT),
             None => FIRST_WAIT,
@@ -206,7 +242,14 @@ impl ChildIntent {
         self.attempts = self.attempts.saturating_add(1);
         // Continuing traffic triggers again.
         self.triggered = None;
-        true
+    }
+
+    /// The next time after `now` at which something may be due without any news.
+    pub(super) fn next_check(&self, now: Instant) -> Option<Instant> {
+        let retry = self.next.map(|(at, _)| at);
+        let turn = self.missing_since.map(|since| since + PEERS_TURN);
+        let times = [retry, turn, self.reason_due].into_iter().flatten();
+        times.filter(|at| *at > now && !self.is_at_rest()).min()
     }
 
     /// Whether nothing is due until traffic arrives or the replicated state changes.
@@ -247,22 +290,61 @@ impl ChildIntent {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use StartAction::{None as Nothing, Start, Trap};
     use evergate_model::selector::TrafficSelector;
 
-    pub(in super::super) fn actions(
-        start: StartAction,
-        close: StartAction,
-        dpd: StartAction,
-    ) -> Actions {
+    fn actions(start: StartAction, close: StartAction, dpd: StartAction) -> Actions {
         Actions {
             start,
             close,
             dpd,
             tries: 0,
             always_up: false,
+        }
+    }
+
+    impl ChildIntent {
+        /// Makes an attempt if one is due.
+        fn due(&mut self, now: Instant, jitter: f64) -> bool {
+            self.is_due(now)
+                .then(|| self.attempt(now, jitter))
+                .is_some()
+        }
+    }
+
+    #[test]
+    fn what_ended_unheard_comes_up_again_if_it_may_be_wanted() {
+        for (all, expected) in [
+            (actions(Nothing, Trap, Start), IntentMode::Wanted),
+            (actions(Start, Nothing, Nothing), IntentMode::Wanted),
+            (actions(Trap, Nothing, Trap), IntentMode::Trapped),
+        ] {
+            let mut intent = ChildIntent::new(all);
+            // An operator's termination was seen, so it stays idle whatever is missed later.
+            intent.mode = IntentMode::Idle;
+            intent.news.missed = true;
+            intent.take_news(ChildStatus::Down);
+            assert_eq!(intent.mode, IntentMode::Idle);
+            // It was up at the last check and is down now.
+            intent.take_news(ChildStatus::Up);
+            intent.news.missed = true;
+            intent.take_news(ChildStatus::Down);
+            assert_eq!(intent.mode, expected);
+        }
+    }
+
+    #[test]
+    fn an_end_counts_only_while_there_is_no_other() {
+        let mut intent = ChildIntent::new(actions(Start, Start, Start));
+        for (status, expected) in [
+            (ChildStatus::Up, IntentMode::Wanted),
+            (ChildStatus::IkeUp(SaId(1)), IntentMode::Idle),
+        ] {
+            intent.news.ended = Some(CloseReason::DeletedByUs);
+            intent.take_news(status);
+            assert_eq!(intent.mode, expected);
         }
     }
 
@@ -285,7 +367,7 @@ pub(super) mod tests {
         let mut waits = Vec::new();
         for _ in 0..8 {
             assert!(intent.due(now, 0.5));
-            let (at, _) = intent.next.unwrap();
+            let at = intent.next_check(now).unwrap();
             assert!(!intent.due(at - Duration::from_millis(1), 0.5));
             waits.push((at - now).as_secs());
             now = at;
@@ -315,7 +397,7 @@ pub(super) mod tests {
         let now = Instant::now();
         for (at, expected) in [(now, false), (now + PEERS_TURN, true)] {
             intent.insist(at);
-            assert!(!intent.is_at_rest());
+            assert_eq!(intent.next_check(now), Some(now + PEERS_TURN));
             assert_eq!(intent.due(at, 0.5), expected);
         }
     }

@@ -9,7 +9,7 @@ use evergate_ike::{
 };
 use evergate_tasks::Task;
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,6 +31,7 @@ evergate_catalog::limits! {
 #[derive(Debug, Default)]
 pub(super) struct MissingPairRequests {
     checked: Option<Instant>,
+    unchecked: HashSet<Target>,
     known: HashMap<Target, PairRequest>,
 }
 
@@ -67,18 +68,23 @@ impl PairRequest {
 }
 
 impl MissingPairRequests {
-    /// Whether the last check was made at or after this time, and found no pair missing.
-    pub(super) fn found_none_since(&self, time: Instant) -> bool {
-        self.known.is_empty() && self.checked.is_some_and(|at| at >= time)
+    /// Has a child checked that is up, and whose SAs or settings may have changed.
+    pub(super) fn note(&mut self, target: &Target) {
+        self.unchecked.insert(target.clone());
     }
 
-    /// Makes the IKE SAs of the `wanted` children request the missing pairs, and records these
-    /// pairs for operators.
-    pub(super) fn complete<'a>(
+    /// Whether all children were checked, and none lacks a pair.
+    pub(super) fn is_empty(&self) -> bool {
+        self.known.is_empty() && self.unchecked.is_empty()
+    }
+
+    /// Makes the IKE SAs of the children that are wanted request the missing pairs, and records
+    /// these pairs for operators.
+    pub(super) fn complete(
         &mut self,
         service: &GatewayService,
         policy: &Policy,
-        wanted: impl Iterator<Item = &'a Target>,
+        is_wanted: impl Fn(&Target) -> bool,
     ) {
         let now = Instant::now();
         if self.checked.is_some_and(|at| now < at + CHECK) {
@@ -86,7 +92,9 @@ impl MissingPairRequests {
         }
         self.checked = Some(now);
         let mut before = std::mem::take(&mut self.known);
-        for target in wanted {
+        let mut targets = std::mem::take(&mut self.unchecked);
+        targets.extend(before.keys().cloned());
+        for target in targets.iter().filter(|target| is_wanted(target)) {
             let config = policy.connection(&target.0);
             let config = config.and_then(|c| c.child(&target.1));
             // A pair that was closed for inactivity is set up again when it has traffic.

@@ -4,8 +4,12 @@
 //! Only the member that serves a connection's gateway does this. A successor starts over with
 //! `start_action`: established SAs stay, pending ones are in the records, and those that closed in
 //! the meantime are initiated again. The module `siblings` has the rules for shared gateways.
+//!
+//! A check reads only the connections that are on its agenda, so its cost does not depend on
+//! the number of sites.
 
 pub mod acquire;
+mod agenda;
 pub mod down;
 pub mod incomplete;
 pub(crate) mod initiation;
@@ -24,58 +28,71 @@ use crate::{
     operations::is_usable,
     service::{GatewayService, mailbox::WorkerMessage},
 };
+use agenda::{Agenda, Urgency};
 use evergate_catalog::log;
 use evergate_ike::{
     env::Entropy,
-    policy::Policy,
-    record::{CloseReason, Phase, Record, RequestScope},
+    policy::{Connection, Policy},
+    record::{AnyPhase, Phase, Record, RequestScope},
     sa::{self, SaCommand, TriggerFlow},
 };
 use evergate_model::{GatewayId, SaId};
 use evergate_state::{State, Topic};
 use evergate_tasks::Task;
 use intent::{Actions, ChildIntent, ChildStatus, IntentMode};
+use narrowing::UnmatchedFlows;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
-    task::JoinSet,
+    task::{JoinSet, yield_now},
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks, in addition to those triggered by events. No periodic checks run while
-/// every child is at rest and the replicated state does not change.
+/// nothing is on the agenda and the replicated state does not change.
 const PERIOD: Duration = Duration::from_millis(500);
-evergate_catalog::limits! {
-    /// IKE SAs and Child SAs that a gateway initiates at once. The rest follow at the next check.
-    const AT_ONCE: usize = 64;
-}
 
-/// Child SA events since the last check.
-#[derive(Debug, Default)]
-struct ChildEvents {
-    /// Child SAs that ended, and why.
-    ended: HashMap<Target, CloseReason>,
-    /// Whether events were missed, so that other Child SAs may have closed.
-    missed: bool,
-    /// Packets that had no Child SA, by child.
-    traffic: HashMap<Target, Vec<TriggerFlow>>,
+/// Connections that one check reads. The checks share their runtime with the IKE workers.
+const PIECE: usize = 256;
+
+evergate_catalog::limits! {
+    /// Attempts that a gateway's workers have not begun yet. Further ones wait, so that the
+    /// messages of established SAs find room in the workers' queues.
+    const AT_ONCE: usize = 64;
 }
 
 /// State of the initiator task: the intents and the attempts being started.
 struct ChildInitiator {
     service: Arc<GatewayService>,
-    child_events: ChildEvents,
+    /// The policy from which the intents are.
+    policy: Arc<Policy>,
     intents: BTreeMap<Target, ChildIntent>,
+    agenda: Agenda,
+    /// The IKE SAs that were [doubtful](state::InitiatorState) at the last check.
+    doubtful: BTreeSet<SaId>,
     missing_pairs: missing_pairs::MissingPairRequests,
     starting: JoinSet<Target>,
     mesh: mesh::MeshInitiator,
     /// The number of the last event of the cluster that was read, while there are intents.
     last_event: Option<u64>,
     rng: SystemEntropy,
+}
+
+/// What the state says about a child.
+struct Observation {
+    status: ChildStatus,
+    /// Whether this gateway initiates the child now, and not a sibling.
+    acts: bool,
+    /// Whether a doubtful IKE SA has a Child SA of the child.
+    is_doubted: bool,
+    /// Whether the connection has an established IKE SA.
+    has_ike_sa: bool,
+    /// The packets that have asked for the child since the last check, if it is up.
+    unmatched: Option<UnmatchedFlows>,
 }
 
 /// Brings up the Child SAs that the policy requires, until cancelled. `events` must be subscribed
@@ -87,22 +104,13 @@ pub(crate) async fn run(
 ) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut initiator = ChildInitiator {
-        service: Arc::clone(&service),
-        child_events: ChildEvents::default(),
-        intents: BTreeMap::new(),
-        missing_pairs: missing_pairs::MissingPairRequests::default(),
-        starting: JoinSet::new(),
-        mesh: mesh::MeshInitiator::default(),
-        last_event: None,
-        rng: SystemEntropy,
-    };
+    let mut initiator = ChildInitiator::new(Arc::clone(&service));
     let mut is_idle = false;
-    let mut woken = Instant::now();
     let mut applied = service.follow(Topic::Sas);
     let mut reported = service.follow(Topic::Events);
     loop {
         let has_intents = !initiator.intents.is_empty();
+        let has_more = initiator.agenda.is_behind() && service.may_send();
         let changed = async {
             tokio::select! {
                 () = service.initiator.changed.notified() => {}
@@ -119,17 +127,13 @@ pub(crate) async fn run(
                 // The delay lets the member add the addresses of a new policy first, and the
                 // workers publish why a Child SA has ended.
                 period.reset();
-                (is_idle, woken) = (false, Instant::now());
+                is_idle = false;
                 false
             }
+            () = yield_now(), if has_more => true,
             () = service.initiator.acquires.wait() => true,
             Some(item) = events.next() => initiator.on_event(&item),
-            Some(done) = initiator.starting.join_next() => {
-                if let Some(intent) = done.ok().and_then(|t| initiator.intents.get_mut(&t)) {
-                    intent.busy = false;
-                }
-                false
-            }
+            Some(done) = initiator.starting.join_next() => initiator.on_started(done.ok()),
         };
         // The state already reflects queued events, so drain them before reading it: a Child SA
         // that was taken down on purpose must not restart. Handling an event is faster than causing
@@ -139,28 +143,59 @@ pub(crate) async fn run(
         }
         is_idle &= !is_reason;
         if is_reason && service.may_send() {
-            initiator.reconcile();
-            initiator.complete();
-            let intents = &initiator.intents;
-            is_idle = intents.is_empty()
-                || (intents.values().all(ChildIntent::is_at_rest)
-                    && initiator.missing_pairs.found_none_since(woken));
-            service
-                .initiator
-                .down
-                .retried(|target| intents.get(target).map(ChildIntent::retries));
+            initiator.check();
+            is_idle = initiator.agenda.is_empty()
+                && initiator.starting.is_empty()
+                && initiator.missing_pairs.is_empty();
         }
     }
 }
 
+/// The intents of a connection's children.
+fn intents_of<'a>(
+    intents: &'a mut BTreeMap<Target, ChildIntent>,
+    connection: &'a str,
+) -> impl Iterator<Item = (&'a Target, &'a mut ChildIntent)> {
+    let from_here = intents.range_mut((connection.to_owned(), String::new())..);
+    from_here.take_while(move |((name, _), _)| name == connection)
+}
+
 impl ChildInitiator {
+    fn new(service: Arc<GatewayService>) -> Self {
+        Self {
+            service,
+            policy: Arc::default(),
+            intents: BTreeMap::new(),
+            agenda: Agenda::default(),
+            doubtful: BTreeSet::new(),
+            missing_pairs: missing_pairs::MissingPairRequests::default(),
+            starting: JoinSet::new(),
+            mesh: mesh::MeshInitiator::default(),
+            last_event: None,
+            rng: SystemEntropy,
+        }
+    }
+
+    /// Changes a child's intent, and puts its connection on the agenda. Returns whether the child
+    /// has an intent.
+    fn tell(&mut self, target: &Target, news: impl FnOnce(&mut ChildIntent)) -> bool {
+        let has_intent = self.intents.get_mut(target).map(news).is_some();
+        if has_intent {
+            self.agenda.add(&target.0);
+        }
+        has_intent
+    }
+
     /// Records an event. Returns whether it warrants a check.
     fn on_event(&mut self, item: &StreamItem) -> bool {
         let event = match item {
             StreamItem::Event(event) => event,
             StreamItem::Missed(missed) => {
                 events::missed("initiator", *missed);
-                self.child_events.missed = true;
+                for ((connection, _), intent) in &mut self.intents {
+                    intent.news.missed = true;
+                    self.agenda.add(connection);
+                }
                 return true;
             }
         };
@@ -171,8 +206,7 @@ impl ChildInitiator {
         match what {
             sa::IkeEvent::ChildClosed { name, reason, .. } => {
                 let target = (record.connection.clone(), name.clone());
-                self.child_events.ended.insert(target, *reason);
-                true
+                self.tell(&target, |intent| intent.news.ended = Some(*reason))
             }
             sa::IkeEvent::Failed { what } => {
                 self.service
@@ -185,218 +219,245 @@ impl ChildInitiator {
         }
     }
 
-    fn reconcile(&mut self) {
-        let policy = self.service.parts.policy.load_full();
-        self.follow(&policy);
-        let mut child_events = std::mem::take(&mut self.child_events);
-        child_events.traffic = self.service.initiator.acquires.take();
-        self.mesh
-            .call_hosts(&self.service, &policy, &child_events.traffic);
-        if self.intents.is_empty() {
-            self.last_event = None;
-            return self.service.initiator.down.note(Vec::new(), |_| false);
+    /// Notes that a worker has begun an attempt. Returns whether others were waiting for that.
+    fn on_started(&mut self, target: Option<Target>) -> bool {
+        if let Some(target) = target {
+            self.tell(&target, |intent| intent.busy = false);
         }
-        let mut newly_missing = Vec::new();
-        let gateway = self.service.gateway;
-        let log = self.service.parts.log.clone();
-        let statuses = log.read(|state| self.observe(&policy, state, &mut child_events));
-        let is_up = |target: &Target| statuses.get(target) == Some(&ChildStatus::Up);
-        let unmatched = match child_events.traffic.keys().any(is_up) {
-            true => {
-                log.read(|state| narrowing::unmatched_flows(state, gateway, &child_events.traffic))
-            }
-            false => HashMap::new(),
-        };
+        self.starting.is_empty() && self.agenda.has_waiting()
+    }
+
+    fn check(&mut self) {
         let now = Instant::now();
-        // Initiate only one IKE SA per connection; the other children are created in it.
-        let busy = self.intents.iter().filter(|(_, intent)| intent.busy);
-        let mut begun: HashSet<String> = busy.map(|((name, _), _)| name.clone()).collect();
-        for (target, intent) in &mut self.intents {
-            let status = statuses.get(target).copied().unwrap_or(ChildStatus::Down);
-            let vanished = intent.was_up && status < ChildStatus::Pending;
-            note(intent, target, &child_events, status);
-            if vanished && !child_events.missed && !child_events.ended.contains_key(target) {
-                // The state shows the closure a moment before the worker publishes its reason.
-                intent.await_reason(now, policy.is_shared(gateway));
-            }
-            intent.give_up_on_reason(now);
-            if status < ChildStatus::Pending {
-                intent.insist(now);
-            }
-            let is_missing = intent.acts && intent.is_missing(status);
-            if is_missing && !intent.reported_missing {
-                newly_missing.push(target.clone());
-            }
-            intent.reported_missing = is_missing;
-            let has_room = intent.acts && !intent.busy && self.starting.len() < AT_ONCE;
-            let sa = match status {
-                ChildStatus::Up => {
-                    intent.up();
-                    if let Some(left) = unmatched.get(target).filter(|_| has_room)
-                        && let Some(sa) = left.ike_sa
-                        && let Some(flow) = intent.backoff.choose(left, now)
-                    {
-                        intent.busy = true;
-                        let begun = begin(&self.service, target, Some(sa), Some(flow));
-                        Task::contained("initiation").spawn_in(&mut self.starting, begun);
-                    }
-                    continue;
-                }
-                ChildStatus::Pending => continue,
-                ChildStatus::Down if begun.contains(&target.0) => continue,
-                ChildStatus::Down => None,
-                ChildStatus::IkeUp(sa) => Some(sa),
-            };
-            if intent.exhausted() && intent.next.is_some_and(|(at, _)| at <= now) {
-                let (connection, child) = target;
-                log!(
-                    KeyingtriesExhausted,
-                    connection,
-                    child,
-                    "no longer initiating this Child SA: keyingtries is exhausted"
-                );
-                intent.give_up();
-            }
-            let jitter = f64::from(self.rng.next_u32()) / f64::from(u32::MAX);
-            let is_trapped = intent.mode == IntentMode::Trapped;
-            let flow = intent.triggered.filter(|_| is_trapped);
-            if has_room && intent.due(now, jitter) {
-                intent.busy = true;
-                begun.insert(target.0.clone());
-                Task::contained("initiation")
-                    .spawn_in(&mut self.starting, begin(&self.service, target, sa, flow));
-            }
+        self.follow_policy();
+        let traffic = self.service.initiator.acquires.take();
+        self.mesh.call_hosts(&self.service, &self.policy, &traffic);
+        for (target, flows) in traffic {
+            self.tell(&target, |intent| intent.news.traffic = flows);
         }
-        let still = |target: &Target| self.intents.get(target).is_some_and(|d| d.reported_missing);
-        self.service.initiator.down.note(newly_missing, still);
+        self.follow_state();
+        for connection in self.agenda.take_changed(now, PIECE) {
+            self.visit(&connection, false, now);
+        }
+        while self.starting.len() < AT_ONCE
+            && let Some(connection) = self.agenda.take_waiting(now)
+        {
+            self.visit(&connection, true, now);
+        }
+        let is_wanted = |target: &Target| {
+            let intent = self.intents.get(target);
+            intent.is_some_and(|i| i.mode == IntentMode::Wanted && i.was_up && i.acts)
+        };
+        self.missing_pairs
+            .complete(&self.service, &self.policy, is_wanted);
     }
 
-    /// Returns the status of each child, and adds the events that only the state shows.
-    fn observe(
-        &mut self,
-        policy: &Policy,
-        state: &State,
-        child_events: &mut ChildEvents,
-    ) -> HashMap<Target, ChildStatus> {
-        self.follow_siblings(policy, state, child_events);
-        let doubtful = self.service.initiator.doubtful.lock().clone();
-        let statuses = statuses(
-            (policy, state),
-            self.service.gateway,
-            &self.intents,
-            &doubtful,
-        );
-        for record in doubtful.iter().filter_map(|sa| state.sa(*sa)) {
-            for child in record.children() {
-                let target = (record.connection.clone(), child.name.clone());
-                let is_up = statuses.get(&target) == Some(&ChildStatus::Up);
-                if let Some(intent) = self.intents.get_mut(&target).filter(|_| !is_up) {
-                    intent.doubt();
-                }
-            }
-        }
-        statuses
-    }
-
-    /// Notes for which connections this gateway acts, and which Child SAs have ended at siblings.
-    fn follow_siblings(&mut self, policy: &Policy, state: &State, child_events: &mut ChildEvents) {
-        let own = self.service.gateway;
-        let seen = self.last_event.replace(state.last_event());
-        if !policy.is_shared(own) {
-            self.intents.values_mut().for_each(|i| i.acts = true);
+    /// Updates the intents of the connections that a new policy has changed.
+    fn follow_policy(&mut self) {
+        let policy = self.service.parts.policy.load_full();
+        let former = std::mem::replace(&mut self.policy, Arc::clone(&policy));
+        if Arc::ptr_eq(&former, &policy) {
             return;
         }
-        let events = seen.into_iter().flat_map(|seen| state.events_after(seen));
-        let ended = events.filter_map(|(_, event)| siblings::ended(&event.unpack(), policy, own));
-        child_events.ended.extend(ended);
-        for connection in policy.connections.initiating() {
-            let first = (connection.name.clone(), String::new());
-            let intents = self.intents.range_mut(first..);
-            for (_, intent) in intents.take_while(|((name, _), _)| *name == connection.name) {
-                intent.acts = siblings::acting((policy, state), connection, None) == own;
+        let changed: Vec<&Connection> = match former.gateways == policy.gateways {
+            true => {
+                let changed = former.connections.difference(&policy.connections);
+                changed.entries().collect()
             }
+            false => Vec::from_iter(
+                [&former, &policy]
+                    .into_iter()
+                    .flat_map(|p| p.connections.initiating()),
+            ),
+        };
+        for connection in changed {
+            self.follow_connection(&policy, &connection.name);
         }
     }
 
-    /// Requests the missing pairs of children that should stay up and are only partly up.
-    fn complete(&mut self) {
-        let wanted = self.intents.iter();
-        let wanted = wanted.filter(|(_, i)| i.mode == IntentMode::Wanted && i.was_up && i.acts);
-        let service = &self.service;
-        let policy = self.service.parts.policy.load_full();
-        self.missing_pairs
-            .complete(service, &policy, wanted.map(|(target, _)| target));
+    /// Updates the intents of a connection. Children with unchanged actions keep their state.
+    fn follow_connection(&mut self, policy: &Policy, name: &str) {
+        let own = self.service.gateway;
+        let is_ours =
+            |c: &&Connection| !c.disabled && policy.are_siblings(policy.gateway_of(c), own);
+        let mut wanted = BTreeMap::new();
+        if let Some(connection) = policy.connection(name).filter(is_ours) {
+            let children = connection
+                .children
+                .iter()
+                .filter(|c| !connection.is_mesh(c));
+            let actions = children.map(|child| (&child.name, Actions::of(connection, child)));
+            wanted.extend(actions.filter(|(_, actions)| actions.any()));
+        }
+        let outdated = intents_of(&mut self.intents, name)
+            .filter(|((_, child), intent)| wanted.get(child) != Some(&intent.actions));
+        for target in Vec::from_iter(outdated.map(|(target, _)| target.clone())) {
+            self.intents.remove(&target);
+            self.service.initiator.down.set(&target, None);
+            self.agenda.add(name);
+        }
+        for (child, actions) in wanted {
+            let intent = self.intents.entry((name.to_owned(), child.clone()));
+            intent.or_insert_with(|| ChildIntent::new(actions));
+            self.agenda.add(name);
+        }
     }
 
-    /// Updates the intents from the policy. Children with unchanged configuration keep their state.
-    fn follow(&mut self, policy: &Policy) {
-        let mut before = std::mem::take(&mut self.intents);
-        for connection in policy.connections.initiating() {
-            if !policy.are_siblings(policy.gateway_of(connection), self.service.gateway) {
-                continue;
-            }
-            for child in &connection.children {
-                let actions = Actions::of(connection, child);
-                if !actions.any() || connection.disabled || connection.is_mesh(child) {
-                    continue;
+    /// Puts the connections whose SAs have changed on the agenda, and notes which Child SAs have
+    /// ended at siblings.
+    fn follow_state(&mut self) {
+        if self.intents.is_empty() {
+            (self.agenda, self.last_event) = (Agenda::default(), None);
+            return;
+        }
+        let service = Arc::clone(&self.service);
+        let doubtful = service.initiator.doubtful.lock().clone();
+        let doubts = Vec::from_iter(self.doubtful.symmetric_difference(&doubtful).copied());
+        self.doubtful = doubtful;
+        let ended = service.parts.log.read(|state| {
+            self.agenda.follow(state, doubts, &self.intents);
+            let seen = self.last_event.replace(state.last_event());
+            let seen = seen.filter(|_| self.policy.is_shared(service.gateway));
+            let events = seen.into_iter().flat_map(|seen| state.events_after(seen));
+            let events = events.map(|(_, event)| event.unpack());
+            Vec::from_iter(
+                events.filter_map(|e| siblings::ended(&e, &self.policy, service.gateway)),
+            )
+        });
+        for (target, reason) in ended {
+            self.tell(&target, |intent| intent.news.ended = Some(reason));
+        }
+    }
+
+    /// Brings the intents of a connection up to date. Attempts that are due begin if the connection
+    /// `has_turn`, and wait for it otherwise.
+    fn visit(&mut self, connection: &str, has_turn: bool, now: Instant) {
+        let service = Arc::clone(&self.service);
+        let (policy, own) = (&*self.policy, service.gateway);
+        let mut intents = Vec::from_iter(intents_of(&mut self.intents, connection));
+        let observations = service.parts.log.read(|state| {
+            let sas = state.sas_for(connection).filter(|_| !intents.is_empty());
+            self.agenda.watch(connection, sas.map(|record| record.id));
+            let observe = |(target, intent): &(&Target, &mut ChildIntent)| {
+                Observation::of((policy, state), own, &self.doubtful, target, intent)
+            };
+            Vec::from_iter(intents.iter().map(observe))
+        });
+        // Only one IKE SA is initiated for a connection; the other children are created in it.
+        let mut is_begun = intents.iter().any(|(_, intent)| intent.busy);
+        for ((target, intent), seen) in intents.iter_mut().zip(observations) {
+            seen.apply_to(intent, policy.is_shared(own), now);
+            let has_room = intent.acts && !intent.busy && self.starting.len() < AT_ONCE;
+            let attempt = match seen.status {
+                ChildStatus::Up => {
+                    intent.up();
+                    self.missing_pairs.note(target);
+                    let left = seen.unmatched.as_ref().filter(|_| has_room);
+                    left.and_then(|left| {
+                        Some((Some(left.ike_sa?), Some(intent.backoff.choose(left, now)?)))
+                    })
                 }
-                let target = (connection.name.clone(), child.name.clone());
-                let known = before.remove(&target).filter(|d| d.actions == actions);
-                let intent = known.unwrap_or_else(|| ChildIntent::new(actions));
-                self.intents.insert(target, intent);
+                ChildStatus::Pending => None,
+                ChildStatus::Down if is_begun => None,
+                ChildStatus::Down | ChildStatus::IkeUp(_) => {
+                    give_up_if_exhausted(target, intent, now);
+                    if !intent.acts || !intent.is_due(now) {
+                        None
+                    } else if has_turn && has_room {
+                        let flow = intent
+                            .triggered
+                            .filter(|_| intent.mode == IntentMode::Trapped);
+                        intent.attempt(now, f64::from(self.rng.next_u32()) / f64::from(u32::MAX));
+                        is_begun = true;
+                        Some((seen.status.ike_sa(), flow))
+                    } else {
+                        self.agenda.wait(connection, Urgency::of(intent));
+                        None
+                    }
+                }
+            };
+            if let Some((sa, flow)) = attempt {
+                intent.busy = true;
+                Task::contained("initiation")
+                    .spawn_in(&mut self.starting, begin(&service, target, sa, flow));
+            }
+            let is_missing = intent.acts && intent.is_missing(seen.status);
+            let retries = is_missing.then(|| intent.retries());
+            service.initiator.down.set(target, retries);
+            // The end of a request is not always a change that the state's journal lists.
+            let is_polled = seen.status == ChildStatus::Pending && seen.has_ike_sa;
+            let poll = (is_polled && !intent.is_at_rest()).then_some(now + PERIOD);
+            for at in intent.next_check(now).into_iter().chain(poll) {
+                self.agenda.add_at(connection, at);
             }
         }
     }
 }
 
-/// Applies recent events to an intent. If the child is still up, any closed SA was replaced.
-fn note(
-    intent: &mut ChildIntent,
-    target: &Target,
-    child_events: &ChildEvents,
-    status: ChildStatus,
-) {
-    let was_up = std::mem::replace(&mut intent.was_up, status == ChildStatus::Up);
-    if status >= ChildStatus::Pending {
-        return;
+fn give_up_if_exhausted((connection, child): &Target, intent: &mut ChildIntent, now: Instant) {
+    if intent.exhausted() && intent.next.is_some_and(|(at, _)| at <= now) {
+        log!(
+            KeyingtriesExhausted,
+            connection,
+            child,
+            "no longer initiating this Child SA: keyingtries is exhausted"
+        );
+        intent.give_up();
     }
-    let ended = child_events.ended.get(target).copied();
-    if ended.is_some() || (child_events.missed && was_up) {
-        intent.up();
-        intent.mode = intent.actions.after(ended);
-    }
-    let flows = child_events.traffic.get(target);
-    let newest = flows.and_then(|flows| flows.last()).copied();
-    intent.triggered = newest.or(intent.triggered);
 }
 
-/// Returns the current status of each child, without the `doubtful` IKE SAs.
-fn statuses(
-    (policy, state): (&Policy, &State),
-    own: GatewayId,
-    intents: &BTreeMap<Target, ChildIntent>,
-    doubtful: &BTreeSet<SaId>,
-) -> HashMap<Target, ChildStatus> {
-    let status = |record: &Record, child: &str| match of_record(record, child) {
-        // Only the sibling can create a Child SA in its IKE SA.
-        ChildStatus::IkeUp(_)
-            if record.gateway != own && policy.are_siblings(record.gateway, own) =>
-        {
-            ChildStatus::Down
-        }
-        status => status,
-    };
-    let served = policy.gateway_ids();
-    let best = |(connection, child): &Target| {
+impl Observation {
+    /// Observes a child for the gateway `own`. The `doubtful` IKE SAs do not count for its status.
+    fn of(
+        (policy, state): (&Policy, &State),
+        own: GatewayId,
+        doubtful: &BTreeSet<SaId>,
+        target: &Target,
+        intent: &ChildIntent,
+    ) -> Self {
+        let (connection, child) = target;
+        let status = |record: &Arc<Record>| match of_record(record, child) {
+            // Only the sibling can create a Child SA in its IKE SA.
+            ChildStatus::IkeUp(_)
+                if record.gateway != own && policy.are_siblings(record.gateway, own) =>
+            {
+                ChildStatus::Down
+            }
+            status => status,
+        };
+        let sas = || state.sas_for(connection);
         // Nobody serves the SAs of a gateway that was removed.
-        let sas = state
-            .sas_for(connection)
-            .filter(|r| served.contains(&r.gateway) && !doubtful.contains(&r.id));
-        sas.map(|record| status(record, child)).max()
-    };
-    let found = intents.keys().map(|target| (target, best(target)));
-    let found = found.filter_map(|(target, status)| Some((target.clone(), status?)));
-    found.collect()
+        let served = policy.gateway_ids();
+        let counted = sas().filter(|r| served.contains(&r.gateway) && !doubtful.contains(&r.id));
+        let mut doubted = sas().filter(|record| doubtful.contains(&record.id));
+        let config = policy.connection(connection);
+        Self {
+            status: counted.map(status).max().unwrap_or(ChildStatus::Down),
+            acts: config.is_some_and(|c| siblings::acting((policy, state), c, None) == own),
+            is_doubted: doubted.any(|r| r.children().iter().any(|c| c.name == *child)),
+            has_ike_sa: sas().any(|record| record.phase.established().is_some()),
+            unmatched: narrowing::unmatched_flows(state, own, target, &intent.news.traffic),
+        }
+    }
+
+    /// Applies the observation, and the intent's news, to the intent.
+    fn apply_to(&self, intent: &mut ChildIntent, has_siblings: bool, now: Instant) {
+        intent.acts = self.acts;
+        if self.is_doubted && self.status != ChildStatus::Up {
+            intent.doubt();
+        }
+        let is_down = self.status < ChildStatus::Pending;
+        let is_unexplained = intent.was_up && !intent.news.missed && intent.news.ended.is_none();
+        intent.take_news(self.status);
+        if is_down && is_unexplained {
+            // The state shows the closure a moment before the worker publishes its reason.
+            intent.await_reason(now, has_siblings);
+        }
+        intent.give_up_on_reason(now);
+        if is_down {
+            intent.insist(now);
+        }
+    }
 }
 
 fn of_record(record: &Record, child: &str) -> ChildStatus {
@@ -451,59 +512,5 @@ fn begin(
             let _ = worker.send(message).await;
         }
         target
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{intent::tests::actions, *};
-    use evergate_ike::policy::StartAction::{None as Nothing, Start, Trap};
-
-    #[test]
-    fn what_ended_unheard_comes_up_again_if_it_may_be_wanted() {
-        let target = ("c".to_owned(), "x".to_owned());
-        let missed = ChildEvents {
-            missed: true,
-            ..ChildEvents::default()
-        };
-        for (all, expected) in [
-            (actions(Nothing, Trap, Start), IntentMode::Wanted),
-            (actions(Start, Nothing, Nothing), IntentMode::Wanted),
-            (actions(Trap, Nothing, Trap), IntentMode::Trapped),
-        ] {
-            let mut intent = ChildIntent::new(all);
-            // An operator's termination was seen, so it stays idle whatever is missed later.
-            intent.mode = IntentMode::Idle;
-            note(&mut intent, &target, &missed, ChildStatus::Down);
-            assert_eq!(intent.mode, IntentMode::Idle);
-            // It was up at the last check and is down now.
-            note(
-                &mut intent,
-                &target,
-                &ChildEvents::default(),
-                ChildStatus::Up,
-            );
-            note(&mut intent, &target, &missed, ChildStatus::Down);
-            assert_eq!(intent.mode, expected);
-        }
-    }
-
-    #[test]
-    fn an_end_counts_only_while_there_is_no_other() {
-        let target = ("c".to_owned(), "x".to_owned());
-        let mut child_events = ChildEvents::default();
-        child_events
-            .ended
-            .insert(target.clone(), CloseReason::DeletedByUs);
-        let mut intent = ChildIntent::new(actions(Start, Start, Start));
-        note(&mut intent, &target, &child_events, ChildStatus::Up);
-        assert_eq!(intent.mode, IntentMode::Wanted, "it was replaced");
-        note(
-            &mut intent,
-            &target,
-            &child_events,
-            ChildStatus::IkeUp(SaId(1)),
-        );
-        assert_eq!(intent.mode, IntentMode::Idle);
     }
 }

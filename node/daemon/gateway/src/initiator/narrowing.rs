@@ -103,37 +103,37 @@ pub(crate) struct UnmatchedFlows {
     pub(crate) ike_sa: Option<SaId>,
 }
 
-/// Returns, for each child that has a Child SA, the packets that none of its Child SAs carries.
-pub(crate) fn unmatched_flows<'a>(
+/// Returns those of a child's packets that none of its Child SAs carries; `None` if there are no
+/// packets, or no Child SAs.
+pub(crate) fn unmatched_flows(
     state: &State,
     gateway: GatewayId,
-    traffic: &'a HashMap<Target, Vec<TriggerFlow>>,
-) -> HashMap<&'a Target, UnmatchedFlows> {
-    let mut found: HashMap<&Target, UnmatchedFlows> = HashMap::new();
-    for (target, flows) in traffic {
-        let established = state.sas_for(&target.0);
-        for record in established.filter(|r| r.identities().is_some()) {
-            let alike = record.children().iter().filter(|c| c.name == target.1);
-            let alike: Vec<&ChildRecord> = alike.collect();
-            if alike.is_empty() {
-                continue;
-            }
-            let left = found.entry(target).or_insert_with(|| UnmatchedFlows {
-                flows: flows.to_vec(),
-                child_sas: 0,
-                ike_sa: None,
-            });
-            let is_carried =
-                |flow: &TriggerFlow| alike.iter().any(|child| flow.is_carried_by(child));
-            left.flows.retain(|flow| !is_carried(flow));
-            left.child_sas += alike.len();
-            let may_ask = record
-                .outbound
-                .admits(&RequestScope::child(&target.1, None));
-            left.ike_sa = left
-                .ike_sa
-                .or((may_ask && record.gateway == gateway).then_some(record.id));
+    (connection, child): &Target,
+    flows: &[TriggerFlow],
+) -> Option<UnmatchedFlows> {
+    flows.first()?;
+    let mut found = None;
+    for record in state
+        .sas_for(connection)
+        .filter(|r| r.identities().is_some())
+    {
+        let alike = record.children().iter().filter(|c| c.name == *child);
+        let alike: Vec<&ChildRecord> = alike.collect();
+        if alike.is_empty() {
+            continue;
         }
+        let left = found.get_or_insert_with(|| UnmatchedFlows {
+            flows: flows.to_vec(),
+            child_sas: 0,
+            ike_sa: None,
+        });
+        let is_carried = |flow: &TriggerFlow| alike.iter().any(|child| flow.is_carried_by(child));
+        left.flows.retain(|flow| !is_carried(flow));
+        left.child_sas += alike.len();
+        let may_ask = record.outbound.admits(&RequestScope::child(child, None));
+        left.ike_sa = left
+            .ike_sa
+            .or((may_ask && record.gateway == gateway).then_some(record.id));
     }
     found
 }

@@ -117,8 +117,19 @@ impl Worker {
                 && r.succeeds.is_none()
                 && pairs.iter().any(|(_, peer)| *peer == r.path.remote.ip())
         };
-        let found = self.slots.values().find(|slot| fits(slot.sa.record()));
+        let fits = |slot: &&SaSlot| fits(slot.sa.record());
+        let found = match is_operator {
+            true => self.slots.values().map(|slot| &**slot).find(fits),
+            false => self.attempts_of(connection).find(fits),
+        };
         found.map(|slot| slot.sa.shared_record())
+    }
+
+    /// The SAs that we began to set up for a connection.
+    fn attempts_of(&self, connection: &str) -> impl Iterator<Item = &SaSlot> {
+        let [first, last] = [0, u64::MAX].map(|id| (connection.to_owned(), SaId(id)));
+        let all = self.attempts.range(first..=last);
+        all.filter_map(|(_, id)| self.slots.get(id).map(|slot| &**slot))
     }
 
     /// Makes an existing IKE SA bring up a child, and returns the IKE SA's ID.
@@ -272,8 +283,8 @@ impl Worker {
         own: Option<SaId>,
     ) -> bool {
         // All attempts of a connection come to this worker.
-        let mut here = self.slots.values().map(|slot| slot.sa.record());
-        let attempted = here.any(|r| is_attempt(r, own) && r.connection == connection);
+        let mut here = self.attempts_of(connection);
+        let attempted = here.any(|slot| is_attempt(slot.sa.record(), own));
         !attempted
             && self.service.parts.log.read(|state| {
                 is_alone(state, policy, connection, local)
@@ -283,7 +294,7 @@ impl Worker {
 }
 
 /// Whether we are setting up this SA.
-fn is_attempt(record: &Record, own: Option<SaId>) -> bool {
+pub(super) fn is_attempt(record: &Record, own: Option<SaId>) -> bool {
     let begun = matches!(
         record.phase,
         Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_)

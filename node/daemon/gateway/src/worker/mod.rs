@@ -74,6 +74,8 @@ pub(crate) struct Worker {
     service: Arc<GatewayService>,
     // Boxed because the table moves its entries when it grows.
     slots: HashMap<SaId, Box<SaSlot>>,
+    /// The SAs that we began to set up, by connection. Some are established by now.
+    attempts: BTreeSet<(String, SaId)>,
     timers: Timers,
     tombstones: Tombstones,
     /// SAs whose Message IDs advanced without any other change.
@@ -533,6 +535,9 @@ impl Worker {
         slot.sa.set_cpus(self.service.parts.plane.cpus());
         let record = slot.sa.record();
         transport::claim(&*self.service.parts.plane, record);
+        if init::is_attempt(record, None) {
+            self.attempts.insert((record.connection.clone(), id));
+        }
         // Half-open SAs inherited from a predecessor count too.
         if slot.is_half_open() && slot.permit.is_none() {
             let first = (record.path.remote, record.remote_spi);
@@ -553,7 +558,10 @@ impl Worker {
         self.spis.gone(id);
         self.service.initiator.set_doubtful(id, false);
         self.service.parts.plane.release_claim(id.0);
-        self.slots.remove(&id);
+        if let Some(slot) = self.slots.remove(&id) {
+            let connection = slot.sa.record().connection.clone();
+            self.attempts.remove(&(connection, id));
+        }
         self.service.parts.events.unwatch(id);
     }
 }

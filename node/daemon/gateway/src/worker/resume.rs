@@ -49,6 +49,7 @@ impl Worker {
             spis: Spis::new(Arc::clone(&service), index),
             service,
             slots: HashMap::new(),
+            attempts: BTreeSet::new(),
             timers: Timers::default(),
             tombstones: Tombstones::default(),
             dirty: BTreeSet::new(),

@@ -51,6 +51,37 @@ async fn a_new_policy_wakes_an_idle_initiator() {
     until("the tunnel is up", || !a.sending().is_empty()).await;
 }
 
+#[tokio::test]
+async fn many_sites_are_called_in_turn_and_the_dead_ones_stop_no_other() {
+    const DEAD: usize = 600;
+    let (_net, a, _b) = pair("", "").await;
+    let dead = (0..DEAD).map(|n| {
+        format!(
+            "[connections.a{n}]\nlocal_addrs = ['{A}']\nremote_addrs = ['198.18.{}.{}']\n\
+             children.x.start_action = 'start'\n",
+            n / 200,
+            n % 200 + 1
+        )
+    });
+    let live = config(A, B, "").replace("local_ts", "start_action = 'start'\nlocal_ts");
+    a.apply(&(live + &String::from_iter(dead))).await;
+    until("the tunnel is up", || !a.sending().is_empty()).await;
+    let begun = |state: &State| Vec::from_iter(state.sas().map(|record| record.created));
+    let all = || a.service.parts.log.read(begun);
+    until("all are called", || all().len() > DEAD).await;
+    let times = all();
+    let took = times
+        .iter()
+        .max()
+        .unwrap()
+        .since(*times.iter().min().unwrap());
+    assert!(took >= Duration::from_millis(900), "{took:?}");
+    let down = &a.service.initiator.down;
+    until("the dead ones are reported", || down.all().len() == DEAD).await;
+    a.apply(&config(A, B, "")).await;
+    until("they are forgotten", || down.all().is_empty()).await;
+}
+
 /// Invariant 11 during a handover.
 #[tokio::test]
 async fn a_deadline_that_is_decided_after_the_workers_have_ended_stops_the_packets() {
