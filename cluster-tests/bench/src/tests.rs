@@ -81,8 +81,8 @@ fn child_config(quirks: Quirks) -> ChildConfig {
         local_ts: vec!["10.1.0.0/16".parse().unwrap()],
         remote_ts: vec!["10.9.0.0/16".parse().unwrap()],
         esp_proposals: match quirks.other_esp {
-            true => vec!["chacha20poly1305".parse().unwrap()],
-            false => default_esp(),
+            true => vec!["chacha20poly1305".parse().unwrap()].into(),
+            false => default_esp().into(),
         },
         ..samples::child_config()
     }
@@ -93,7 +93,7 @@ impl Responder {
         let child = child_config(quirks);
         let connection = Connection {
             name: "all".into(),
-            proposals: default_ike(),
+            proposals: default_ike().into(),
             local_id: Some("b.test".parse().unwrap()),
             remote_id: "*.test".parse().unwrap(),
             encap: quirks.encap,

@@ -11,6 +11,7 @@ mod authentication;
 mod chunked_map;
 mod eap;
 mod interfaces;
+mod interned;
 mod lookup;
 mod nat;
 mod pools;
@@ -32,6 +33,7 @@ pub use authentication::*;
 pub use chunked_map::ChunkedMap;
 pub use eap::*;
 pub use interfaces::*;
+pub use interned::{Internable, Interned};
 pub use nat::*;
 pub use pools::*;
 pub use principal::*;
@@ -257,7 +259,7 @@ pub struct Connection {
     /// The port to initiate to.
     pub remote_port: u16,
     /// Acceptable IKE proposals, in order of preference; never empty.
-    pub proposals: Vec<IkeProposal>,
+    pub proposals: Interned<IkeProposal>,
     /// Our identity; defaults to our address.
     pub local_id: Option<Identity>,
     /// Accepted peer identities.
@@ -366,7 +368,7 @@ pub struct ChildConfig {
     /// Tunnel or transport mode.
     pub mode: ChildMode,
     /// Acceptable ESP proposals; never empty.
-    pub esp_proposals: Vec<EspProposal>,
+    pub esp_proposals: Interned<EspProposal>,
     /// Whether packets use Wrapped ESP (WESP).
     #[serde(default)]
     pub wesp: Wesp,

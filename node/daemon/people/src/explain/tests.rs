@@ -238,7 +238,7 @@ fn the_gateway_authenticates_itself_as_the_first_connection_says() {
     let alike = state([for_admins(), open.clone()]);
     assert_says(&ask(&alike, CAROL, LAB), "allowed", "\"open\"");
     open.auth.local = LocalAuth::Pubkey {
-        credentials: Vec::new(),
+        credentials: Vec::new().into(),
         constraint: Constraint::default(),
         acme: None,
     };

@@ -223,7 +223,7 @@ pub(crate) fn signing(credential: Credential) -> Authentication {
     Authentication {
         local: LocalAuth::Pubkey {
             constraint: Constraint::default(),
-            credentials: vec![credential],
+            credentials: vec![credential].into(),
             acme: None,
         },
         remote: pubkey(),
@@ -238,7 +238,7 @@ pub(crate) fn signing(credential: Credential) -> Authentication {
 pub(crate) fn pubkey() -> RemoteAuth {
     RemoteAuth::Pubkey {
         constraint: Constraint::default(),
-        authorities: Vec::new(),
+        authorities: Vec::new().into(),
         certificates: Vec::new(),
         raw_keys: Vec::new(),
         ipseckey: None,
@@ -250,7 +250,7 @@ pub(crate) fn pubkey() -> RemoteAuth {
 pub(crate) fn named_keys(keys: &[&Issued]) -> RemoteAuth {
     RemoteAuth::Pubkey {
         constraint: Constraint::default(),
-        authorities: Vec::new(),
+        authorities: Vec::new().into(),
         certificates: Vec::new(),
         raw_keys: keys.iter().map(|k| k.certificate().spki).collect(),
         ipseckey: None,

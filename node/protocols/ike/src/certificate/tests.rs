@@ -374,7 +374,7 @@ fn a_certificate_that_the_connection_names_needs_no_authority() {
     let pin = |case: &mut Case, der: Vec<u8>| {
         case.policy.connections[0].auth.remote = RemoteAuth::Pubkey {
             constraint: crate::signature::Constraint::default(),
-            authorities: vec![],
+            authorities: vec![].into(),
             certificates: vec![der],
             raw_keys: vec![],
             ipseckey: None,
@@ -484,7 +484,7 @@ fn the_constraint_of_a_connection_holds() {
     ] {
         case.policy.connections[0].auth.remote = RemoteAuth::Pubkey {
             constraint: constraint.parse().unwrap(),
-            authorities: vec![],
+            authorities: vec![].into(),
             certificates: vec![],
             raw_keys: vec![],
             ipseckey: None,

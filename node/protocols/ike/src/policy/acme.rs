@@ -132,7 +132,8 @@ impl Policy {
                     } = local
                         && acme.as_deref() == Some(name)
                     {
-                        credentials.insert(0, credential.clone());
+                        let all = [&credential].into_iter().chain(&*credentials);
+                        *credentials = all.cloned().collect();
                     }
                 }
             });

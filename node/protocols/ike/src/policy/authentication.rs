@@ -1,6 +1,6 @@
 //! Authentication settings of a connection: methods, keys, certificates and CAs.
 
-use super::{LocalEap, LocalRound, Policy, RemoteEap, RemoteRound};
+use super::{Interned, LocalEap, LocalRound, Policy, RemoteEap, RemoteRound};
 use crate::{
     certificate::{Certificate, CertificateError, KEY_HASH_LEN},
     ipseckey::DnsKeySource,
@@ -92,7 +92,7 @@ pub enum LocalAuth {
         /// The signature schemes that we may use.
         constraint: Constraint,
         /// Our certificates and raw public keys, the preferred one first; empty only with `acme`.
-        credentials: Vec<Credential>,
+        credentials: Interned<Credential>,
         /// The name of an ACME certificate. [`Policy::add_issued`] adds it to `credentials`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         acme: Option<String>,
@@ -136,7 +136,7 @@ pub enum RemoteAuth {
         /// The accepted signature schemes.
         constraint: Constraint,
         /// The CAs trusted for this peer; empty for all CAs of the policy.
-        authorities: Vec<Authority>,
+        authorities: Interned<Authority>,
         /// Pinned certificates, accepted regardless of issuer; empty to accept any issued by a
         /// trusted CA.
         certificates: Vec<Vec<u8>>,

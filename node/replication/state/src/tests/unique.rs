@@ -229,7 +229,7 @@ fn with_others(unique: Unique) -> State {
     let mut devices = named("devices");
     devices.auth.remote = RemoteAuth::Pubkey {
         constraint: Default::default(),
-        authorities: vec![],
+        authorities: vec![].into(),
         certificates: vec![],
         raw_keys: vec![vec![1]],
         ipseckey: None,

@@ -401,7 +401,7 @@ impl Validator<'_> {
             remote_addrs,
             remote_names,
             remote_port: c.remote_port,
-            proposals: Proposals::flatten(c.proposals),
+            proposals: Proposals::flatten(c.proposals).into(),
             local_id: local.id,
             remote_id: remote.id,
             auth,

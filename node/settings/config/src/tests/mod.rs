@@ -244,7 +244,7 @@ fn every_key_arrives() {
         (Fragmentation::Accept, 1000, Unique::Keep)
     );
     assert_eq!(
-        c.proposals,
+        c.proposals[..],
         ["aes256gcm16-prfsha384-x25519".parse().unwrap()]
     );
     assert_eq!(
@@ -261,7 +261,8 @@ fn every_key_arrives() {
     let child = &c.children[0];
     assert_eq!(child.local_ts, ["10.1.0.0/16".parse().unwrap()]);
     assert_eq!(child.remote_ts, ["dynamic".parse().unwrap()]);
-    assert_eq!(child.esp_proposals, ["aes256gcm16-x25519".parse().unwrap()]);
+    let esp = &child.esp_proposals[..];
+    assert_eq!(esp, ["aes256gcm16-x25519".parse().unwrap()]);
     assert_eq!(child.rekey_time, Duration::from_secs(2 * 3600));
     assert_eq!(child.life_time, Duration::from_secs(3 * 3600));
     assert_eq!(child.rand_time, Duration::from_secs(7 * 60));

@@ -18,8 +18,8 @@ fn two_ends_connect() {
 #[test]
 fn a_group_that_the_responder_does_not_want_costs_a_round_trip() {
     let mut pair = Pair::with(
-        |a| a.proposals = vec!["aes256gcm16-prfsha256-modp2048-x25519".parse().unwrap()],
-        |b| b.proposals = vec!["aes256gcm16-prfsha256-x25519".parse().unwrap()],
+        |a| a.proposals = vec!["aes256gcm16-prfsha256-modp2048-x25519".parse().unwrap()].into(),
+        |b| b.proposals = vec!["aes256gcm16-prfsha256-x25519".parse().unwrap()].into(),
     );
     pair.connect();
     assert_eq!(
@@ -118,7 +118,7 @@ fn no_common_traffic_leaves_an_ike_sa_without_a_child() {
 #[test]
 fn no_common_proposal_is_said_without_keeping_anything() {
     let mut pair = Pair::with(
-        |a| a.proposals = vec!["chacha20poly1305-prfsha256-x25519".parse().unwrap()],
+        |a| a.proposals = vec!["chacha20poly1305-prfsha256-x25519".parse().unwrap()].into(),
         |_| {},
     );
     pair.start();
@@ -493,7 +493,7 @@ fn a_cookie_is_good_for_one_address_only() {
 fn a_cookie_and_another_group_cost_a_round_trip_each() {
     let mut pair = Pair::with(
         |_| {},
-        |b| b.proposals = vec!["aes256gcm16-prfsha384-ecp256".parse().unwrap()],
+        |b| b.proposals = vec!["aes256gcm16-prfsha384-ecp256".parse().unwrap()].into(),
     );
     pair.b.under_load = true;
     pair.connect();
@@ -507,8 +507,8 @@ fn a_cookie_and_another_group_cost_a_round_trip_each() {
 fn what_is_asked_for_twice_is_done_once() {
     for under_load in [false, true] {
         let mut pair = Pair::with(
-            |a| a.proposals = vec!["aes256gcm16-prfsha256-modp2048-x25519".parse().unwrap()],
-            |b| b.proposals = vec!["aes256gcm16-prfsha256-x25519".parse().unwrap()],
+            |a| a.proposals = vec!["aes256gcm16-prfsha256-modp2048-x25519".parse().unwrap()].into(),
+            |b| b.proposals = vec!["aes256gcm16-prfsha256-x25519".parse().unwrap()].into(),
         );
         pair.b.under_load = under_load;
         pair.start();

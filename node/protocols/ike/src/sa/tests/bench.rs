@@ -563,14 +563,14 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
         connections: vec![Connection {
             local_addrs: vec![format!("192.0.2.{n}/32").parse().unwrap()],
             remote_addrs: vec![format!("192.0.2.{other}/32").parse().unwrap()],
-            proposals: vec!["aes256gcm16-prfsha384-x25519-ecp256".parse().unwrap()],
+            proposals: vec!["aes256gcm16-prfsha384-x25519-ecp256".parse().unwrap()].into(),
             local_id: Some(local.parse::<Identity>().unwrap()),
             remote_id: IdPattern::Exact(remote.parse().unwrap()),
             over_time: Duration::from_secs(60),
             children: vec![ChildConfig {
                 local_ts: ts(n),
                 remote_ts: ts(other),
-                esp_proposals: vec!["aes256gcm16-x25519".parse().unwrap()],
+                esp_proposals: vec!["aes256gcm16-x25519".parse().unwrap()].into(),
                 ..samples::child_config()
             }],
             ..samples::connection()

@@ -58,7 +58,7 @@ fn fragmented_pair() -> Pair {
         let connection = &mut pair.end(at_b).policy.connections[0];
         connection.fragment_size = 576;
         let suite = "aes256gcm16-prfsha384-x25519-ke1_mlkem768-ke3_x448";
-        connection.proposals = parse_ike(suite).unwrap();
+        connection.proposals = parse_ike(suite).unwrap().into();
     }
     pair
 }

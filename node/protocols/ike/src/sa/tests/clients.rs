@@ -69,8 +69,8 @@ fn sha1_is_accepted_by_default_only_from_an_initiator() {
     let with_defaults_at = |b: bool| {
         let mut pair = Pair::new();
         let sha1 = vec!["aes256-sha1".parse().unwrap()];
-        pair.end(!b).policy.connections[0].children[0].esp_proposals = sha1;
-        pair.end(b).policy.connections[0].children[0].esp_proposals = default_esp();
+        pair.end(!b).policy.connections[0].children[0].esp_proposals = sha1.into();
+        pair.end(b).policy.connections[0].children[0].esp_proposals = default_esp().into();
         pair
     };
     let mut pair = with_defaults_at(true);

@@ -30,7 +30,8 @@ fn configured(mut pair: Pair, a: DowngradePrevention, b: DowngradePrevention) ->
         connection.auth.downgrade_prevention = setting;
         connection.proposals = ["x25519-ke1_mlkem768", "x25519"]
             .map(|groups| format!("aes256gcm16-prfsha256-{groups}").parse().unwrap())
-            .to_vec();
+            .to_vec()
+            .into();
     }
     pair
 }
@@ -212,7 +213,7 @@ fn rounds_ppks_and_cookies_work_with_a_takeover_at_every_message() {
 fn only_the_last_request_counts_after_a_cookie_and_another_group() {
     let mut pair = configured(Pair::new(), Require, Require);
     let proposal = "aes256gcm16-prfsha256-ecp256-x25519".parse().unwrap();
-    pair.a.policy.connections[0].proposals = vec![proposal];
+    pair.a.policy.connections[0].proposals = vec![proposal].into();
     pair.b.under_load = true;
     pair.start();
     // The first request is sent twice, so its second answer meets a request that differs.

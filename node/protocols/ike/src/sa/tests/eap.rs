@@ -221,7 +221,9 @@ fn eap_goes_together_with_the_other_extensions() {
             with_ppk(&mut end.policy);
             let c = &mut end.policy.connections[0];
             c.auth.ppk.as_mut().unwrap().required = required;
-            c.proposals = parse_ike("aes256gcm16-prfsha384-x25519-ke1_mlkem768").unwrap();
+            c.proposals = parse_ike("aes256gcm16-prfsha384-x25519-ke1_mlkem768")
+                .unwrap()
+                .into();
             (c.fragment_size, c.childless) = (576, Childless::Force);
         }
         if !required {
@@ -522,7 +524,7 @@ fn a_login_with_long_messages_in_every_part_has_bytes_left() {
     let mut pair = second_round(Tls);
     for end in [&mut pair.a, &mut pair.b] {
         let proposal = "aes256gcm16-prfsha512-modp3072-ke1_mlkem1024-ke2_mlkem768";
-        end.policy.connections[0].proposals = parse_ike(proposal).unwrap();
+        end.policy.connections[0].proposals = parse_ike(proposal).unwrap().into();
     }
     pair.start();
     let mut last = crate::record::Written::default();

@@ -90,8 +90,8 @@ fn what_is_optional_is_left_out_with_a_peer_that_has_none() {
     ] {
         let proposal = |rest: &str| format!("aes256gcm16-prfsha384-{rest}").parse().unwrap();
         let mut pair = Pair::with(
-            |a| a.proposals = vec![proposal(ours)],
-            |b| b.proposals = vec![proposal(theirs)],
+            |a| a.proposals = vec![proposal(ours)].into(),
+            |b| b.proposals = vec![proposal(theirs)].into(),
         );
         pair.connect();
         assert_eq!(count(&pair, ExchangeType::IKE_INTERMEDIATE), 0);
@@ -109,8 +109,8 @@ fn what_is_demanded_is_not_done_without() {
     ] {
         let proposal = |rest: &str| format!("aes256gcm16-prfsha384-{rest}").parse().unwrap();
         let mut pair = Pair::with(
-            |a| a.proposals = vec![proposal(ours)],
-            |b| b.proposals = vec![proposal(theirs)],
+            |a| a.proposals = vec![proposal(ours)].into(),
+            |b| b.proposals = vec![proposal(theirs)].into(),
         );
         pair.start();
         pair.settle();
@@ -322,7 +322,7 @@ fn ml_kem_768_takes_one_datagram_over_ipv4_unless_a_size_is_set() {
 fn an_exchange_that_is_declined_is_answered_with_none() {
     let mut pair = pair("aes256gcm16-prfsha384-x25519", "aes256gcm16");
     let optional = "aes256gcm16-prfsha384-x25519-ke2_mlkem768-ke2_none";
-    pair.a.policy.connections[0].proposals = vec![optional.parse().unwrap()];
+    pair.a.policy.connections[0].proposals = vec![optional.parse().unwrap()].into();
     pair.connect();
     let response = Message::parse(&pair.sent[1].bytes).unwrap();
     let answer = response.payloads.iter().find_map(|payload| match payload {

@@ -36,7 +36,7 @@ fn pair(kinds: &[KeyKind], accepted: &str) -> Pair {
         *auth = signing(all[0].clone());
         auth.send_supported_auth_methods = true;
         if let LocalAuth::Pubkey { credentials, .. } = &mut auth.local {
-            *credentials = all;
+            *credentials = all.into();
         }
         accept(&mut pair, at_b, accepted);
     }
@@ -114,7 +114,7 @@ fn a_list_that_does_not_fit_follows_in_ike_intermediate() {
         let mut pair = pair(&[KeyKind::P256, KeyKind::Ed25519], "ed25519");
         for (end, groups) in [(&mut pair.a, ours), (&mut pair.b, theirs)] {
             let proposal = format!("aes256gcm16-prfsha384-{groups}");
-            end.policy.connections[0].proposals = vec![proposal.parse().unwrap()];
+            end.policy.connections[0].proposals = vec![proposal.parse().unwrap()].into();
         }
         pair.start();
         while !pair.wire.is_empty() {
@@ -138,7 +138,7 @@ fn an_initiators_list_in_ike_intermediate_is_kept() {
     let mut pair = pair(&[KeyKind::P256], "ecdsa");
     for end in [&mut pair.a, &mut pair.b] {
         let hybrid = "aes256gcm16-prfsha384-x25519-ke1_ecp256";
-        end.policy.connections[0].proposals = vec![hybrid.parse().unwrap()];
+        end.policy.connections[0].proposals = vec![hybrid.parse().unwrap()].into();
     }
     pair.start();
     pair.settle_if(|packet| packet.exchange() != ExchangeType::IKE_AUTH);

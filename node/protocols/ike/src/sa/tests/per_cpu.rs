@@ -147,7 +147,7 @@ fn rekeys_keep_each_place_even_when_they_collide() {
     for esp in ["aes256gcm16-x25519", "aes256gcm16-x25519-ke1_mlkem768"] {
         let timed = |c: &mut Connection| {
             per_cpu(c);
-            c.children[0].esp_proposals = vec![esp.parse().unwrap()];
+            c.children[0].esp_proposals = vec![esp.parse().unwrap()].into();
         };
         let mut pair = connected(timed, timed, [3, 3]);
         for cpu in [None, Some(1)] {

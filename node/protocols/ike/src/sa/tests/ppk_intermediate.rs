@@ -34,7 +34,7 @@ fn configured(mut pair: Pair, groups: &str, [a, b]: [PpkIntermediate; 2]) -> Pai
         let connection = &mut end.policy.connections[0];
         connection.auth.ppk.as_mut().unwrap().intermediate = setting;
         let proposal = format!("aes256gcm16-prfsha256-x25519{groups}");
-        connection.proposals = vec![proposal.parse().unwrap()];
+        connection.proposals = vec![proposal.parse().unwrap()].into();
     }
     pair
 }

@@ -74,7 +74,8 @@ fn a_rekey_replaces_both_tokens() {
     for groups in ["x25519", "x25519-ke1_mlkem768"] {
         for rekeying in [&[false][..], &[true], &[false, true]] {
             let suite = |c: &mut Connection| {
-                c.proposals = vec![format!("aes256gcm16-prfsha256-{groups}").parse().unwrap()];
+                c.proposals =
+                    vec![format!("aes256gcm16-prfsha256-{groups}").parse().unwrap()].into();
             };
             let mut pair = connected(Pair::with(suite, suite));
             let old = pair.a.established().id;

@@ -180,7 +180,8 @@ fn a_rekey_does_not_make_it_last_longer() {
 fn when_it_fails_the_old_one_goes_on_until_its_time_is_over() {
     let mut pair = Pair::with(|_| {}, |b| b.reauth_time = secs(1000));
     pair.connect();
-    pair.b.policy.connections[0].proposals = vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()];
+    pair.b.policy.connections[0].proposals =
+        vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()].into();
     pair.pass(secs(1050));
     let failed = IkeEvent::Failed {
         what: Failure::NotReauthenticated,
@@ -224,7 +225,8 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
 fn a_peer_that_does_not_do_it_is_asked_again() {
     let mut pair = Pair::new();
     pair.connect();
-    pair.b.policy.connections[0].proposals = vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()];
+    pair.b.policy.connections[0].proposals =
+        vec!["aes128gcm16-prfsha256-ecp384".parse().unwrap()].into();
     for (after, times) in [(0, 1), (29, 1), (2, 2)] {
         pair.pass(secs(after));
         pair.command(true, SaCommand::Reauthenticate);

@@ -39,7 +39,7 @@ fn failures(pair: &Pair) -> Vec<&IkeEvent> {
 
 fn esp(texts: &[&str]) -> impl Fn(&mut Connection) {
     let proposals: Vec<_> = texts.iter().map(|t| t.parse().unwrap()).collect();
-    move |c| c.children[0].esp_proposals.clone_from(&proposals)
+    move |c| c.children[0].esp_proposals = proposals.clone().into()
 }
 
 fn rekey_child(pair: &mut Pair, b: bool) {
@@ -65,7 +65,7 @@ fn rekey_ike(pair: &mut Pair, b: bool) {
 #[test]
 fn the_suite_of_an_ike_sa_outlasts_rekeys_by_either_end() {
     let reversed = |c: &mut Connection| {
-        c.proposals = default_ike();
+        c.proposals = default_ike().into();
         c.proposals.reverse();
         for p in &mut c.proposals {
             p.encryption.reverse();
@@ -75,7 +75,7 @@ fn the_suite_of_an_ike_sa_outlasts_rekeys_by_either_end() {
         }
     };
     for a_is_usual in [true, false] {
-        let usual = |c: &mut Connection| c.proposals = default_ike();
+        let usual = |c: &mut Connection| c.proposals = default_ike().into();
         let mut pair = match a_is_usual {
             true => Pair::with(usual, reversed),
             false => Pair::with(reversed, usual),
@@ -101,13 +101,14 @@ fn a_prf_changes_only_with_a_new_authentication() {
                 both.parse().unwrap(),
                 "aes128gcm16-prfsha512-prfsha384-ecp256".parse().unwrap(),
             ]
+            .into()
         },
-        |b| b.proposals = vec![both.parse().unwrap()],
+        |b| b.proposals = vec![both.parse().unwrap()].into(),
     );
     pair.connect();
     let first = suite(&pair);
     pair.b.policy.connections[0].proposals =
-        vec!["aes128gcm16-prfsha512-prfsha384-ecp256".parse().unwrap()];
+        vec!["aes128gcm16-prfsha512-prfsha384-ecp256".parse().unwrap()].into();
     rekey_ike(&mut pair, false);
     let second = suite(&pair);
     assert_eq!((second.prf, second.group), (first.prf, Group::Ecp256));
@@ -115,7 +116,7 @@ fn a_prf_changes_only_with_a_new_authentication() {
 
     let other = "aes256gcm16-prfsha512-x25519";
     for end in [&mut pair.a, &mut pair.b] {
-        end.policy.connections[0].proposals = vec![other.parse().unwrap()];
+        end.policy.connections[0].proposals = vec![other.parse().unwrap()].into();
     }
     rekey_ike(&mut pair, false);
     pair.pass(secs(10));
@@ -135,8 +136,8 @@ fn a_key_exchange_is_up_to_the_end_that_says_something_of_it() {
     ] {
         for a_insists in [true, false] {
             let default = |c: &mut Connection| {
-                c.proposals = default_ike();
-                c.children[0].esp_proposals = default_esp();
+                c.proposals = default_ike().into();
+                c.children[0].esp_proposals = default_esp().into();
             };
             let insists = |c: &mut Connection| {
                 default(c);
@@ -167,11 +168,11 @@ fn a_key_exchange_is_up_to_the_end_that_says_something_of_it() {
 fn what_was_agreed_on_is_asked_for_first() {
     let mut pair = Pair::with(
         |a| {
-            a.proposals = default_ike();
-            a.children[0].esp_proposals = default_esp();
+            a.proposals = default_ike().into();
+            a.children[0].esp_proposals = default_esp().into();
         },
         |b| {
-            b.proposals = default_ike();
+            b.proposals = default_ike().into();
             esp(&["aes256gcm16-ecp384"])(b);
         },
     );
@@ -195,7 +196,7 @@ fn what_was_agreed_on_is_asked_for_first() {
 fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
     for a_demands in [true, false] {
         let demands = esp(&["aes256gcm16-x25519-ke1_mlkem768"]);
-        let has_none = |c: &mut Connection| c.children[0].esp_proposals = default_esp();
+        let has_none = |c: &mut Connection| c.children[0].esp_proposals = default_esp().into();
         let mut pair = match a_demands {
             true => Pair::with(demands, has_none),
             false => Pair::with(has_none, demands),
@@ -226,7 +227,7 @@ fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
 fn what_cannot_be_made_up_for_is_let_be() {
     let mut pair = Pair::with(
         |a| {
-            a.children[0].esp_proposals = default_esp();
+            a.children[0].esp_proposals = default_esp().into();
             times(&mut a.children[0]);
         },
         |_| {},
@@ -234,7 +235,7 @@ fn what_cannot_be_made_up_for_is_let_be() {
     pair.a.grants = Grants::Plain;
     pair.connect();
     pair.a.policy.connections[0].proposals =
-        vec!["aes128gcm16-prfsha384-modp3072".parse().unwrap()];
+        vec!["aes128gcm16-prfsha384-modp3072".parse().unwrap()].into();
     pass_without_a_gap(&mut pair, 200);
     assert_eq!(ups(&pair), 1);
     assert!(failures(&pair).len() < 50, "{:?}", failures(&pair));
@@ -245,7 +246,7 @@ fn what_cannot_be_made_up_for_is_let_be() {
 #[test]
 fn what_has_no_end_stays_without_another_key_exchange() {
     let mut pair = Pair::with(with_more, |b| {
-        b.children[0].esp_proposals = default_esp();
+        b.children[0].esp_proposals = default_esp().into();
         with_more(b);
     });
     pair.b.grants = Grants::Children;
@@ -293,11 +294,11 @@ fn who_differs_only_about_additional_key_exchanges_rekeys_all_the_same() {
 fn a_key_exchange_begins_with_the_group_in_use() {
     let mut pair = Pair::with(
         |a| {
-            a.proposals = default_ike();
+            a.proposals = default_ike().into();
             esp(&["aes256gcm16-x25519-ecp256-modp2048"])(a);
         },
         |b| {
-            b.proposals = vec!["aes256gcm16-prfsha384-modp2048".parse().unwrap()];
+            b.proposals = vec!["aes256gcm16-prfsha384-modp2048".parse().unwrap()].into();
             esp(&["aes256gcm16-modp2048-x25519"])(b);
         },
     );
@@ -328,7 +329,7 @@ fn pass_without_a_gap(pair: &mut Pair, seconds: u64) {
 fn incompatible() -> Pair {
     let mut pair = Pair::with(
         |a| {
-            a.children[0].esp_proposals = default_esp();
+            a.children[0].esp_proposals = default_esp().into();
             times(&mut a.children[0]);
         },
         |_| {},
@@ -354,7 +355,7 @@ fn a_peer_that_refuses_our_rekeys_is_left_to_begin_them() {
     let mut pair = Pair::with(
         |_| {},
         |b| {
-            b.children[0].esp_proposals = default_esp();
+            b.children[0].esp_proposals = default_esp().into();
             times(&mut b.children[0]);
         },
     );

@@ -110,7 +110,8 @@ fn the_delta_is_as_wide_as_the_sequence_numbers() {
         ("aes256gcm16-noesn", &[0, 0x40, 0, 0][..]),
         ("aes256gcm16-esn", &[0, 0, 0, 0, 0, 0x40, 0, 0]),
     ] {
-        let mut pair = connected(|c| c.children[0].esp_proposals = vec![esp.parse().unwrap()]);
+        let mut pair =
+            connected(|c| c.children[0].esp_proposals = vec![esp.parse().unwrap()].into());
         fail_over(&mut pair, false);
         deliver_some(&mut pair, 2); // a successor's first request is empty
         assert_eq!(data_from_a(&pair, &pair.wire[0]), wire);

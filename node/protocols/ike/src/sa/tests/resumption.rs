@@ -115,7 +115,7 @@ fn a_session_is_resumed_without_key_exchanges_or_signatures() {
     let pair = certificates::pair(KeyKind::P256, KeyKind::P256);
     let mut pair = connected(pair, |policy| {
         let hybrid = "aes256gcm16-prfsha384-x25519-ke1_mlkem768";
-        policy.connections[0].proposals = parse_ike(hybrid).unwrap();
+        policy.connections[0].proposals = parse_ike(hybrid).unwrap().into();
         policy.connections[0].auth.downgrade_prevention = DowngradePrevention::Require;
         policy.connections[0].crash_detection = CrashDetection::Always;
         with_ppk(policy);

@@ -91,8 +91,9 @@ fn with_an_aead() {
 #[test]
 fn with_cbc_and_a_hybrid_key_exchange_in_fragments() {
     wiped(|c| {
-        c.proposals = vec!["aes256-sha384-x25519-ke1_mlkem768".parse().unwrap()];
-        c.children[0].esp_proposals = vec!["aes256-sha256-x25519-ke1_mlkem768".parse().unwrap()];
+        c.proposals = vec!["aes256-sha384-x25519-ke1_mlkem768".parse().unwrap()].into();
+        c.children[0].esp_proposals =
+            vec!["aes256-sha256-x25519-ke1_mlkem768".parse().unwrap()].into();
         c.fragment_size = 576;
     });
 }
@@ -100,7 +101,7 @@ fn with_cbc_and_a_hybrid_key_exchange_in_fragments() {
 #[test]
 fn with_functions_made_of_aes() {
     wiped(|c| {
-        c.proposals = vec!["aes128ctr-aesxcbc-prfaesxcbc-ecp256".parse().unwrap()];
-        c.children[0].esp_proposals = vec!["aes128-aescmac".parse().unwrap()];
+        c.proposals = vec!["aes128ctr-aesxcbc-prfaesxcbc-ecp256".parse().unwrap()].into();
+        c.children[0].esp_proposals = vec!["aes128-aescmac".parse().unwrap()].into();
     });
 }

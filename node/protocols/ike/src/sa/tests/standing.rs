@@ -193,7 +193,7 @@ fn an_unrelated_change_ends_nothing() {
                 w.now = UnixMillis(u64::MAX / 2);
                 let own = w.own();
                 own.rekey_time = Duration::from_secs(5);
-                own.proposals = parse_ike("aes128gcm16-prfsha512-ecp384").unwrap();
+                own.proposals = parse_ike("aes128gcm16-prfsha512-ecp384").unwrap().into();
                 own.local_id = Some("renewed.test".parse().unwrap());
                 let credential = renewed.credential("key", &[&between]);
                 own.auth.local = crate::certificate::testing::signing(credential).local;
@@ -220,7 +220,7 @@ fn an_earlier_connection_takes_only_the_peers_that_it_would_get() {
             w.earlier().local_id = Some("else.test".parse().unwrap());
         });
         stays(&pair.b, |w| {
-            w.earlier().proposals = parse_ike("aes128gcm16-prfsha512-ecp384").unwrap();
+            w.earlier().proposals = parse_ike("aes128gcm16-prfsha512-ecp384").unwrap().into();
         });
         stays(&pair.b, |w| {
             w.earlier().auth.remote = named_keys(&[&root("other")])

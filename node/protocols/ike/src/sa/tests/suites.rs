@@ -12,11 +12,11 @@ use std::time::Duration;
 /// Both ends with these proposals.
 pub(super) fn pair(ike: &str, esp: &str) -> Pair {
     let mut pair = Pair::with(
-        |a| a.proposals = vec![ike.parse().unwrap()],
-        |b| b.proposals = vec![ike.parse().unwrap()],
+        |a| a.proposals = vec![ike.parse().unwrap()].into(),
+        |b| b.proposals = vec![ike.parse().unwrap()].into(),
     );
     for end in [&mut pair.a, &mut pair.b] {
-        end.policy.connections[0].children[0].esp_proposals = vec![esp.parse().unwrap()];
+        end.policy.connections[0].children[0].esp_proposals = vec![esp.parse().unwrap()].into();
     }
     pair
 }

@@ -201,7 +201,7 @@ fn between_init_and_auth() {
 
 /// An IKE SA without an AEAD.
 fn with_hmac(c: &mut Connection) {
-    c.proposals = vec!["aes256-sha256-x25519".parse().unwrap()];
+    c.proposals = vec!["aes256-sha256-x25519".parse().unwrap()].into();
 }
 
 /// One end has taken over with Message IDs staler than should ever occur. The other sends liveness

@@ -144,7 +144,8 @@ fn it_comes_with_create_child_sa_and_several_key_exchanges_too() {
     let both = |c: &mut Connection| {
         transport(c);
         c.childless = policy::Childless::Prefer;
-        c.children[0].esp_proposals = vec!["aes256gcm16-x25519-ke1_mlkem768".parse().unwrap()];
+        c.children[0].esp_proposals =
+            vec!["aes256gcm16-x25519-ke1_mlkem768".parse().unwrap()].into();
     };
     let mut pair = Pair::with(both, both);
     pair.connect();

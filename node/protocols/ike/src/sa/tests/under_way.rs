@@ -267,7 +267,7 @@ fn finish_some(pair: &mut Pair, gone: &[u32]) {
 fn hybrid_pair(children: usize, change: impl Fn(&mut Connection)) -> Pair {
     let both = |c: &mut Connection| {
         c.window_size = 4;
-        c.children[0].esp_proposals = vec![HYBRID.parse().unwrap()];
+        c.children[0].esp_proposals = vec![HYBRID.parse().unwrap()].into();
         change(c);
     };
     with_children(Pair::with(both, both), children)
@@ -383,7 +383,7 @@ fn anything_in_any_order() {
         let both = |c: &mut Connection| {
             c.window_size = window;
             match seed / 3 % 2 {
-                0 => c.children[0].esp_proposals = vec![HYBRID.parse().unwrap()],
+                0 => c.children[0].esp_proposals = vec![HYBRID.parse().unwrap()].into(),
                 _ => c.dpd_delay = Duration::from_secs(seed % 4 * 5),
             }
         };

@@ -14,7 +14,8 @@ fn pair(initiator: Wesp, responder: Wesp, childless: Childless) -> Pair {
         move |c: &mut Connection| {
             c.childless = childless;
             c.children[0].wesp = wesp;
-            c.children[0].esp_proposals = vec!["aes128gmac-x25519-ke1_mlkem768".parse().unwrap()];
+            c.children[0].esp_proposals =
+                vec!["aes128gmac-x25519-ke1_mlkem768".parse().unwrap()].into();
         }
     };
     Pair::with(with(initiator), with(responder))
@@ -56,7 +57,7 @@ fn who_requires_it_has_no_child_sa_without_it() {
             let mut pair = pair(a, b, childless);
             for end in [&mut pair.a, &mut pair.b] {
                 let proposals = &mut end.policy.connections[0].children[0].esp_proposals;
-                *proposals = vec!["aes128gmac".parse().unwrap()];
+                *proposals = vec!["aes128gmac".parse().unwrap()].into();
             }
             pair.start();
             pair.settle();

@@ -258,7 +258,7 @@ impl Validator<'_> {
         }
         LocalAuth::Pubkey {
             constraint,
-            credentials,
+            credentials: credentials.into(),
             acme: local.acme.clone().map(Spanned::into_inner),
         }
     }
@@ -318,7 +318,7 @@ impl Validator<'_> {
         self.check_revocation(name, remote, &authorities, known);
         RemoteAuth::Pubkey {
             constraint,
-            authorities,
+            authorities: authorities.into(),
             certificates,
             raw_keys,
             ipseckey: self.dns_key_source(remote),
@@ -386,7 +386,7 @@ impl Exporter<'_> {
                 constraint,
                 credentials,
                 acme,
-            } => (AuthSetting::Pubkey(constraint), credentials, acme),
+            } => (AuthSetting::Pubkey(constraint), credentials.to_vec(), acme),
             LocalAuth::Eap(eap) => {
                 let (methods, credentials);
                 LocalEap {
@@ -490,8 +490,8 @@ impl Exporter<'_> {
         table.revocation = Tracked::set(revocation);
         let mut store = |der| self.store(StoredValue::Certificates(vec![der]));
         table.cacerts = authorities
-            .into_iter()
-            .map(|ca| store(ca.certificate))
+            .iter()
+            .map(|ca| store(ca.certificate.clone()))
             .collect();
         table.certs = certificates.into_iter().map(store).collect();
         let mut store = |bytes| self.store(StoredValue::File(Arc::new(bytes)));

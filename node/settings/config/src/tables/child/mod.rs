@@ -319,7 +319,7 @@ impl Validator<'_> {
             local_ts,
             remote_ts,
             mode,
-            esp_proposals,
+            esp_proposals: esp_proposals.into(),
             wesp: c.wesp.value,
             rekey_time: c.rekey_time,
             life_time,

@@ -88,9 +88,9 @@ impl End {
     ) -> Vec<Vec<u8>> {
         let policy = self.policy.clone();
         let connection = &mut self.policy.connections[0];
-        connection.proposals = vec!["aes192ccm8-prfsha512-x448".parse().unwrap()];
+        connection.proposals = vec!["aes192ccm8-prfsha512-x448".parse().unwrap()].into();
         for child in &mut connection.children {
-            child.esp_proposals = vec!["aes192ccm8".parse().unwrap()];
+            child.esp_proposals = vec!["aes192ccm8".parse().unwrap()].into();
         }
         let out = self.step(id, input, now);
         self.policy = policy;

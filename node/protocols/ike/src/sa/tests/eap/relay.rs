@@ -56,7 +56,8 @@ fn relayed_between(mut pair: Pair, change: impl Fn(usize, RelayAnswer) -> RelayA
     });
     for end in [&mut pair.a, &mut pair.b] {
         // Only with such a PRF does the length of the MSK matter.
-        end.policy.connections[0].proposals = parse_ike("aes128gcm16-prfaesxcbc-x25519").unwrap();
+        end.policy.connections[0].proposals =
+            parse_ike("aes128gcm16-prfaesxcbc-x25519").unwrap().into();
     }
     pair.b.answers = false;
     pair.start();
