@@ -69,6 +69,17 @@ fn tune_allocator(realtime: bool) {
     }
 }
 
+/// Returns free memory to the system. Parsing a large file takes several times the memory of its
+/// policy. Other threads that allocate wait meanwhile, so this is done only during the start.
+pub(crate) fn return_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call touches only memory that is free.
+    #[allow(unsafe_code)]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Reads the configuration, and checks the files that it names.
 fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
     let mut config = evergate_config::load(&arguments.config)?;
@@ -90,6 +101,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     service_manager::connect().context("NOTIFY_SOCKET")?;
     let parent = arguments.supervised.then(fencer::supervised).transpose()?;
     let config = configuration(arguments).map_err(UnusableFile)?;
+    return_free_memory();
     tune_allocator(config.realtime() != evergate_config::RealtimeSetting::Off);
     if config.is_arbiter() {
         return arbiter(arguments, &config);

@@ -83,8 +83,8 @@ impl Patch {
     pub(crate) fn applied_to(&self, mut policy: Policy) -> Policy {
         for step in &self.0 {
             match step {
-                Step::Connection(change) => policy.connections.apply(change),
-                Step::Secret(change) => policy.secrets.apply(change),
+                Step::Connection(change) => policy.connections.apply(&copy_of(change)),
+                Step::Secret(change) => policy.secrets.apply(&copy_of(change)),
                 Step::User(name, Some(user)) => policy.users.insert(name.clone(), user.clone()),
                 Step::User(name, None) => drop(policy.users.remove(name)),
                 Step::Rest(rest) => {
@@ -98,5 +98,14 @@ impl Patch {
             }
         }
         policy
+    }
+}
+
+/// A change that shares no memory with the original. A parsed resource has spare capacity, and lies
+/// scattered in the memory that parsing has freed, which could otherwise not go back to the system.
+fn copy_of<T: Clone>(change: &Change<T>) -> Change<T> {
+    match change {
+        Change::Put(resource) => Change::Put(Arc::new(T::clone(resource))),
+        other => other.clone(),
     }
 }
