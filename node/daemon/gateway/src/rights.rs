@@ -10,7 +10,7 @@ use evergate_model::{
     GatewayId, SaId, ShortList, UnixMillis,
     rights::{Policer, Rights},
 };
-use evergate_state::{PeerAttributes, RuleCompiler, State};
+use evergate_state::{PeerAttributes, RuleChange, RuleCompiler, State};
 use evergate_sync::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -160,8 +160,17 @@ impl RightsTracker {
 
 impl Tracker {
     fn follow_rules(&mut self, state: &State, now: UnixMillis) {
-        if self.compiler.follow(state, now) {
-            (self.has_rules, self.seen) = (state.policy().has_access_rules(), None);
+        let Some(change) = self.compiler.follow(state, now) else {
+            return;
+        };
+        let had_rules = std::mem::replace(&mut self.has_rules, state.policy().has_access_rules());
+        match change {
+            // Without rules, nobody takes the SAs that are due.
+            RuleChange::Connections(names) if had_rules && self.has_rules => {
+                let records = names.iter().flat_map(|name| state.sas_for(name));
+                self.due.extend(records.map(|record| record.id));
+            }
+            _ => self.seen = None,
         }
     }
 

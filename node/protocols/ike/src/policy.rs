@@ -54,7 +54,7 @@ use evergate_model::{
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 /// The name of the virtual gateway with ID 0, which is the one that a standalone member serves.
 pub const DEFAULT_GATEWAY: &str = "default";
@@ -150,9 +150,25 @@ impl Policy {
         }
     }
 
+    /// The names of the users whose entries differ in a later policy. `None` if the bars or rights
+    /// of others may differ too: the order of connections and those for logins decide which users
+    /// are suspended, and the [other tables](Self::other_tables) what they reach.
+    pub fn users_affected_by(&self, later: &Self) -> Option<BTreeSet<String>> {
+        let connections = self.connections.difference(&later.connections);
+        if connections.is_reordered
+            || connections.entries().any(|c| c.remote_eap().is_some())
+            || self.other_tables() != later.other_tables()
+        {
+            return None;
+        }
+        let old = self.users.difference(&later.users);
+        let all = old.chain(later.users.difference(&self.users));
+        Some(all.map(|(name, _)| name.clone()).collect())
+    }
+
     /// Whether the policy names an `updown` program or a route hook.
     pub fn has_hooks(&self) -> bool {
-        let mut children = self.connections.templates().flat_map(|c| &c.children);
+        let mut children = self.connections.representatives().flat_map(|c| &c.children);
         self.gateways.iter().any(|g| g.hook.is_some()) || children.any(|c| c.updown.is_some())
     }
 

@@ -73,8 +73,8 @@ impl State {
         Some(self.changes.since(changes)?.copied())
     }
 
-    /// A cursor that moves whenever [`Self::access_of`] may have changed for an unchanged record at
-    /// an unchanged time.
+    /// A cursor that moves whenever [`Self::access_of`] may have changed for an unchanged record of
+    /// an unchanged connection at an unchanged time.
     pub fn access_changes(&self) -> u64 {
         self.access_changes.end()
     }
@@ -93,13 +93,26 @@ impl State {
     ) -> T {
         let version = |state: &Self| (state.users_version(), state.body.people.changes);
         let before = version(self);
+        let policy_version = self.policy_version();
         let outcome = change(self);
         match user {
             _ if version(self) == before => {}
+            _ if self.policy_version() != policy_version => self.note_access_under_new_policy(),
             Some(user) => self.access_changes.note(user.clone()),
             None => self.access_changes.note_all(),
         }
         outcome
+    }
+
+    /// Notes the users whose entries the latest version of the policy has changed, or everybody if
+    /// it has changed what decides about all users.
+    fn note_access_under_new_policy(&mut self) {
+        let former = self.revisions().nth(1).map(|revision| &revision.policy);
+        let users = former.and_then(|former| former.users_affected_by(self.policy()));
+        match users {
+            Some(users) => users.into_iter().for_each(|u| self.access_changes.note(u)),
+            None => self.access_changes.note_all(),
+        }
     }
 
     /// Marks this state as replacing another, forcing that state's observers to rescan.

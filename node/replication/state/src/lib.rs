@@ -99,8 +99,8 @@ pub use member_addresses::MemberPorts;
 pub use moves::{LastMove, MovedSa, SaMove};
 pub use people::{
     AccessLimits, Account, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess,
-    PeerAttributes, PeopleCommand, PortalSession, ProviderGrant, Restriction, RuleCompiler, SignIn,
-    SignInProof, SignInRefusal, Subject, TokenDigest,
+    PeerAttributes, PeopleCommand, PortalSession, ProviderGrant, Restriction, RuleChange,
+    RuleCompiler, SignIn, SignInProof, SignInRefusal, Subject, TokenDigest,
 };
 pub use pki::{CertificateRecord, CertifiedKey, Issuer, Pki, PkiChange};
 pub use reservation::Reservation;

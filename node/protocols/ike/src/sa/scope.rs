@@ -44,11 +44,9 @@ impl Record {
 pub fn labels_affected(before: &Policy, after: &Policy) -> Option<BTreeSet<SaLabel>> {
     let connections = before.connections.difference(&after.connections);
     let secrets = before.secrets.difference(&after.secrets);
-    // A connection for logins decides which users are suspended, and any connection may bring CRLs.
-    if connections.is_reordered
-        || secrets.is_reordered
-        || connections.entries().any(|c| c.remote_eap().is_some())
-        || before.other_tables() != after.other_tables()
+    let users = before.users_affected_by(after)?;
+    // Any connection may bring CRLs.
+    if secrets.is_reordered
         || before.held_crls() != after.held_crls()
         || before.crl_uris().ne(after.crl_uris())
     {
@@ -71,8 +69,6 @@ pub fn labels_affected(before: &Policy, after: &Policy) -> Option<BTreeSet<SaLab
             labels.insert(SaLabel::Own(name_of(only)));
         }
     }
-    let old = before.users.difference(&after.users);
-    let users = old.chain(after.users.difference(&before.users));
-    labels.extend(users.map(|(name, _)| SaLabel::Peer(name.clone())));
+    labels.extend(users.into_iter().map(SaLabel::Peer));
     Some(labels)
 }

@@ -10,7 +10,7 @@ mod rules;
 
 pub use access::{AccessLimits, PeerAccess, PeerAttributes, Restriction};
 pub use commands::{PeopleCommand, SignInProof, SignInRefusal};
-pub use rules::RuleCompiler;
+pub use rules::{RuleChange, RuleCompiler};
 
 use crate::{
     calendar::TokenExpiries,

@@ -45,25 +45,41 @@ pub struct RuleCompiler {
     known: BTreeSet<Arc<RuleList>>,
 }
 
+/// The peers whose lists may have changed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RuleChange {
+    /// Those of these connections.
+    Connections(BTreeSet<String>),
+    /// All.
+    All,
+}
+
 impl RuleCompiler {
-    /// Takes the rules that hold at `now`, a time of the cluster's clock. Returns whether they may
-    /// differ from those so far.
-    pub fn follow(&mut self, state: &State, now: UnixMillis) -> bool {
+    /// Takes the rules that hold at `now`, a time of the cluster's clock. Returns for whom they
+    /// may differ from those so far.
+    pub fn follow(&mut self, state: &State, now: UnixMillis) -> Option<RuleChange> {
         let date = state.calendar_time(now);
-        if Arc::ptr_eq(&self.policy, state.policy())
-            && self.sign_in == state.sign_in_endpoints()
-            && self.next_expiry.is_none_or(|at| date < at)
-        {
-            return false;
+        let is_current = self.sign_in == state.sign_in_endpoints()
+            && self.next_expiry.is_none_or(|at| date < at);
+        if is_current && Arc::ptr_eq(&self.policy, state.policy()) {
+            return None;
         }
-        (self.policy, self.date) = (Arc::clone(state.policy()), date);
+        let former = std::mem::replace(&mut self.policy, Arc::clone(state.policy()));
+        if is_current && former.other_tables() == self.policy.other_tables() {
+            let changed = former.connections.difference(&self.policy.connections);
+            let names = BTreeSet::from_iter(changed.entries().map(|c| c.name.clone()));
+            self.lists
+                .retain(|key, _| !matches!(key, ListKey::Connection(c, _) if names.contains(c)));
+            return Some(RuleChange::Connections(names));
+        }
+        self.date = date;
         self.sign_in = state.sign_in_endpoints().to_vec();
         let rules = &self.policy.access.rules;
         let expiries = rules.iter().filter_map(|rule| rule.expires);
         self.next_expiry = expiries.filter(|at| date < *at).min();
         self.lists.clear();
         self.known.retain(|list| Arc::strong_count(list) > 1);
-        true
+        Some(RuleChange::All)
     }
 
     /// The calendar time at which the next rule expires.

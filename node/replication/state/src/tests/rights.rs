@@ -1,7 +1,9 @@
 //! The rights that access rules give a principal (invariant 14).
 
 use super::{apply, ip};
-use crate::{Command, FormatVersion, Outcome, PeerAttributes, Restriction, RuleCompiler, State};
+use crate::{
+    Command, FormatVersion, Outcome, PeerAttributes, Restriction, RuleChange, RuleCompiler, State,
+};
 use evergate_ike::{
     policy::{AccessRule, Audience, Policy, Principal, Source, User},
     samples,
@@ -134,4 +136,45 @@ fn restrictions_and_expiry_take_rules_away() {
         boss.restriction = restriction;
         assert_eq!(opened(&compiler.rights(&boss)), expected);
     }
+}
+
+#[test]
+fn a_change_of_the_policy_names_those_whose_rights_it_may_change() {
+    let mut state = state();
+    let mut compiler = RuleCompiler::default();
+    compiler.follow(&state, UnixMillis(0));
+    let boss = attributes(&state, "local", "boss");
+    let mut change = |edit: fn(&mut Policy)| {
+        let mut policy = Policy::clone(state.policy());
+        edit(&mut policy);
+        let cursor = state.access_changes();
+        let command = Command::SetPolicy {
+            author: String::new(),
+            expected: state.policy_version(),
+            policy: Arc::new(policy),
+        };
+        assert_eq!(apply(&mut state, command), Outcome::Applied);
+        let users = state.access_changed_since(cursor);
+        let users = users.map(|names| String::from_iter(names.cloned()));
+        let change = compiler.follow(&state, UnixMillis(0)).unwrap();
+        (users, change, opened(&compiler.rights(&boss)))
+    };
+    let connections =
+        |names: &[&String]| RuleChange::Connections(names.iter().copied().cloned().collect());
+    assert_eq!(
+        change(|policy| drop(policy.users.remove("boss"))),
+        (Some("boss".into()), connections(&[]), vec![0, 1, 2, 3])
+    );
+    assert_eq!(
+        change(|policy| drop(policy.connections.remove(0))),
+        (
+            Some(String::new()),
+            connections(&[&boss.connection]),
+            vec![1, 2, 3]
+        )
+    );
+    assert_eq!(
+        change(|policy| policy.access.rules = Vec::new().into()),
+        (None, RuleChange::All, vec![])
+    );
 }
