@@ -112,7 +112,7 @@ impl Sweep {
         let policy = service.parts.log.read(|state| Arc::clone(state.policy()));
         if self.policy.as_ptr() != Arc::as_ptr(&policy) {
             self.policy = Arc::downgrade(&policy);
-            self.has_limits = policy.connections.templates().any(has_limit);
+            self.has_limits = policy.connections.representatives().any(has_limit);
         }
         let has_sessions = self.sessions.begin(service);
         let ids = match has_sessions || self.has_limits {

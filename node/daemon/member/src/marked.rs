@@ -97,7 +97,7 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
 pub(crate) fn follow_policy(policy: &Arc<Policy>) {
     let mut checked = policy
         .connections
-        .templates()
+        .representatives()
         .filter(|c| has_checked_peers(c));
     let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
     let is_checking = checked.any(|c| c.children.iter().flat_map(|c| &c.remote_ts).any(is_fixed));

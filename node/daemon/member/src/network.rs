@@ -4,7 +4,7 @@
 use crate::{cluster::MemberContext, marked};
 use evergate_catalog::log;
 use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, loosen_filters};
-use evergate_ike::protected_prefixes::covered_peers;
+use evergate_ike::protected_prefixes::CoveredPeers;
 use evergate_state::Topic;
 use evergate_tasks::Task;
 use std::{
@@ -37,13 +37,13 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
     }
     let mut applied = context.replica.follow(Topic::Cluster);
     let mut policy = Weak::new();
-    let mut peers = Vec::new();
+    let mut peers = CoveredPeers::default();
     loop {
         let present = context.replica.read(|state| Arc::clone(state.policy()));
         if !policy.ptr_eq(&Arc::downgrade(&present)) {
             policy = Arc::downgrade(&present);
-            peers = Vec::from_iter(covered_peers(&present));
-            let_peers_in(&peers);
+            peers.follow(&present);
+            let_peers_in(&peers.addresses());
         }
         let changed = tokio::select! {
             Ok(()) = applied.changed() => continue,
@@ -55,7 +55,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
             Some(()) => look(&context, &tun).await,
             None => return,
         }
-        let_peers_in(&peers);
+        let_peers_in(&peers.addresses());
     }
 }
 

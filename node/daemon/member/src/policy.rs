@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 /// can cause. Nothing would keep that child's traffic from leaving in the clear.
 pub(crate) fn check_interfaces(policy: &Policy) -> Result<(), ApplyError> {
     let is_missing = |name: &&String| policy.interfaces.iter().all(|i| i.name != **name);
-    for connection in policy.connections.templates() {
+    for connection in policy.connections.representatives() {
         let children = connection.children.iter();
         let mut named = children.filter_map(|child| child.interface.as_ref());
         if let Some(interface) = named.find(is_missing) {

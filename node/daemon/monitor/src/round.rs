@@ -92,8 +92,8 @@ impl Rounds {
         let visited = (first, self.after.map_or(Bound::Unbounded, Bound::Included));
 
         let now = Instant::now();
-        let mut templates = policy.connections.templates();
-        let is_open = templates.any(|c| c.remote_addrs.is_empty() && !c.can_call_peer());
+        let mut alike = policy.connections.representatives();
+        let is_open = alike.any(|c| c.remote_addrs.is_empty() && !c.can_call_peer());
         self.losses.forget_old(now);
         Sorter {
             node,

@@ -13,11 +13,10 @@ use evergate_ike::{
     record::{ChildRecord, Record},
 };
 use evergate_member::cluster::MemberContext;
-use evergate_model::rights::TCP;
+use evergate_model::{InterfaceId, rights::TCP};
 use evergate_proto::admin::TrafficState;
 use std::{
-    cell::LazyCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::IpAddr,
     sync::Arc,
     time::{Instant, SystemTime},
@@ -94,12 +93,9 @@ impl Sorter<'_> {
     /// all the same, which sets the tunnel up or relays them to its owner.
     fn without_sa(&mut self, samples: &[(Flow, &JudgedSample)]) {
         let node = self.node;
-        let of_sites = LazyCell::new(|| {
-            let addresses = samples.iter().map(|(flow, _)| flow.remote().ip());
-            behind_sites(&node.gateways.parts.policy.load(), addresses.collect())
-        });
+        let policy = node.gateways.parts.policy.load_full();
         let is_wanted = |to| {
-            of_sites.contains(&to)
+            is_behind_site(&policy, to)
                 || node
                     .replica
                     .read(|state| state.sas_with(to).next().is_some())
@@ -332,18 +328,20 @@ remedy: REPAIR_ROUTES.into(),
     }
 }
 
-/// Returns those addresses that are in a remote network of an enabled connection.
-fn behind_sites(policy: &Policy, addresses: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-    let enabled = policy.connections.iter().filter(|c| !c.disabled);
-    let selectors = enabled
-        .flat_map(|c| &c.children)
-        .flat_map(|child| &child.remote_ts);
-    selectors
+/// Whether an address is in a remote network of an enabled connection.
+fn is_behind_site(policy: &Policy, address: IpAddr) -> bool {
+    let interfaces = policy
+        .interfaces
+        .iter()
+        .map(|i| Some(InterfaceId::of(&i.name)));
+    let all = interfaces
+        .chain([None])
+        .flat_map(|i| policy.connections.reaching(address, i));
+    all.filter(|connection| !connection.disabled)
+        .flat_map(|connection| &connection.children)
+        .flat_map(|child| &child.remote_ts)
         .flat_map(|selector| selector.fixed_networks())
-        .filter(|net| net.prefix_len() > 0)
-        .flat_map(|net| addresses.range(net.network()..=net.broadcast()))
-        .copied()
-        .collect()
+        .any(|net| net.prefix_len() > 0 && net.contains(&address))
 }
 
 /// The loss of a SYN-ACK that has left on a device.

@@ -94,15 +94,17 @@ impl KeyQuery {
         id: &Identity,
     ) -> Result<Self, DnsKeyError> {
         let owner = owner_name(id).ok_or(DnsKeyError::Identity)?;
-        let mut all = policy.connections.iter();
-        if let Some(other) = all.find(|other| has_key_for(policy, other, round, id)) {
+        let is_open = |c: &Connection| c.remote_id.exact().is_none() || c.rounds().1 > 1;
+        let mut all = Vec::from_iter(policy.connections.for_identity(id));
+        all.extend(policy.connections.with_settings(is_open));
+        if let Some(other) = all.iter().find(|c| has_key_for(policy, c, round, id)) {
             return Err(DnsKeyError::Configured(other.name.clone()));
         }
         let spells_out = |c: &Connection| is_exactly(c.remote_id_in(round), id);
         Ok(Self {
             owner,
             source: source.clone(),
-            is_configured: policy.connections.iter().any(spells_out),
+            is_configured: all.into_iter().any(spells_out),
         })
     }
 }
@@ -117,7 +119,8 @@ fn has_key_for(policy: &Policy, connection: &Connection, round: usize, id: &Iden
     let names_it = |pattern: &IdPattern| is_exactly(pattern, id);
     match connection.remote_auth(round) {
         RemoteAuth::Psk => {
-            names_it(pattern) || policy.secrets.iter().any(|s| s.ids.iter().any(names_it))
+            let mut secrets = policy.secrets.for_identities(None, Some(id));
+            names_it(pattern) || secrets.any(|s| s.ids.iter().any(names_it))
         }
         RemoteAuth::Pubkey {
             certificates,

@@ -7,6 +7,7 @@
 mod access;
 mod acme;
 mod alerts;
+mod alike;
 mod authentication;
 mod chunked_map;
 mod eap;

@@ -5,12 +5,15 @@ use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 /// Returns the networks of the local selectors, and those that are translated into them.
 fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
-    let children = policy.connections.templates().flat_map(|c| &c.children);
+    let children = policy
+        .connections
+        .representatives()
+        .flat_map(|c| &c.children);
     let children = children.filter(|c| c.interface.is_none());
     let real = children.clone().flat_map(|c| c.nat.real_networks());
     let networks = children.flat_map(|c| &c.local_ts).flat_map(|t| match t {
@@ -24,9 +27,11 @@ fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
 fn pool_networks(policy: &Policy) -> BTreeSet<IpNet> {
     let is_dynamic = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Dynamic { .. });
     let routes_pools = |c: &Connection| c.routed_selectors().any(is_dynamic);
-    let templates = policy.connections.templates();
+    let representatives = policy.connections.representatives();
     let is_protected = |pool: &&Pool| {
-        let mut users = templates.clone().filter(|c| c.pools.contains(&pool.name));
+        let mut users = representatives
+            .clone()
+            .filter(|c| c.pools.contains(&pool.name));
         // A pool that no connection lists serves the peers that RADIUS sends there.
         users.clone().next().is_none() || users.any(routes_pools)
     };
@@ -75,7 +80,7 @@ impl ProtectedPrefixes {
         let length = |net: &IpNet| (net.addr().is_ipv4(), net.prefix_len());
         let mut lengths = BTreeSet::from_iter(pools.iter().chain(&own).map(length));
         for is_ipv4 in [true, false] {
-            let of_sites = policy.connections.protected_lengths(is_ipv4);
+            let of_sites = policy.connections.remote_lengths(is_ipv4);
             lengths.extend(of_sites.map(|length| (is_ipv4, length)));
         }
         Self {
@@ -119,6 +124,15 @@ impl ProtectedPrefixes {
         self.narrowest(net).is_some_and(|(_, bypass)| !bypass)
     }
 
+    /// Whether the whole network is protected, and the connection of this name or a pool contains
+    /// it. Only a change of that connection or of the pools, or a new exception, ends that.
+    pub fn has_for(&self, connection: &str, net: IpNet) -> bool {
+        let is_of_site = |c: &Connection| c.site_networks().iter().any(|own| own.contains(&net));
+        let is_own = self.around(net).any(|wider| self.pools.contains(&wider))
+            || self.connections.get(connection).is_some_and(is_of_site);
+        is_own && self.has(net)
+    }
+
     /// All entries, each with whether it is an exception.
     pub fn entries(&self) -> BTreeMap<IpNet, bool> {
         let of_sites = self.connections.iter().flat_map(Connection::site_networks);
@@ -130,42 +144,92 @@ impl ProtectedPrefixes {
         listed.map(|net| (net, false)).chain(own).collect()
     }
 
-    /// The prefixes whose [entries](Self::get) differ in a later version of the policy.
-    pub fn changed_in(&self, later: &Self) -> BTreeSet<IpNet> {
+    /// The change that leads to a later version of the policy, unless that has other pools or
+    /// makes an exception of what was protected.
+    pub fn change_to<'a>(&'a self, later: &'a Self) -> Option<PrefixChange<'a>> {
         let connections = self.connections.difference(&later.connections);
         let of_sites = connections.entries().flat_map(Connection::site_networks);
-        let pools = self.pools.symmetric_difference(&later.pools);
-        let others = pools.chain(self.own.union(&later.own)).copied();
-        let candidates = of_sites.chain(others);
+        let candidates = of_sites.chain(self.own.union(&later.own).copied());
         let changed = candidates.filter(|net| self.get(*net) != later.get(*net));
-        changed.collect()
+        let prefixes = BTreeSet::from_iter(changed);
+        let is_exempt = |net: &IpNet| later.narrowest(*net).is_some_and(|(_, bypass)| bypass);
+        (self.pools == later.pools && !prefixes.iter().any(is_exempt)).then(|| PrefixChange {
+            connections: connections.entries().map(|c| c.name.as_str()).collect(),
+            prefixes,
+        })
     }
 }
 
+/// The difference between two versions of [`ProtectedPrefixes`].
+#[derive(Debug)]
+pub struct PrefixChange<'a> {
+    /// The names of the connections that were added, changed or removed.
+    pub connections: BTreeSet<&'a str>,
+    /// The prefixes whose [entries](ProtectedPrefixes::get) differ.
+    pub prefixes: BTreeSet<IpNet>,
+}
+
 /// Placeholder for an arbitrary peer: the IPv4 dummy address (RFC 7600 §6).
-pub const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
+pub const ANYBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8));
 
 /// An outer IPv4 address of each peer that a protected prefix contains. [`ANYBODY`] stands for the
 /// peers whose address the policy does not give.
-pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
-    let protected = ProtectedPrefixes::of(policy);
-    let connections = &policy.connections;
-    let addressed = connections.with_settings(|c| !c.remote_addrs.is_empty());
-    let peers = connections
-        .templates()
-        .chain(addressed)
-        .flat_map(|connection| {
-            let narrow = connection
-                .remote_addrs
-                .iter()
-                .filter(|net| net.prefix_len() > 0);
-            let hosts: Vec<IpAddr> = narrow.filter_map(|net| net.hosts().next()).collect();
-            let is_open = hosts.is_empty() || !connection.remote_names.is_empty();
-            hosts.into_iter().chain(is_open.then_some(ANYBODY))
-        });
-    peers
-        .filter(|peer| peer.is_ipv4() && protected.has((*peer).into()))
-        .collect()
+#[derive(Debug, Default)]
+pub struct CoveredPeers {
+    protected: ProtectedPrefixes,
+    /// The number of connections for each address, covered or not.
+    all: BTreeMap<Ipv4Addr, u32>,
+    covered: BTreeSet<IpAddr>,
+}
+
+impl CoveredPeers {
+    /// The addresses, in order.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        self.covered.iter().copied().collect()
+    }
+
+    /// Follows a new version of the policy, at a cost that depends on what has changed.
+    pub fn follow(&mut self, policy: &Policy) {
+        let former = std::mem::replace(&mut self.protected, ProtectedPrefixes::of(policy));
+        let connections = former.connections.difference(&policy.connections);
+        let mut affected = Vec::from_iter(connections.entries().flat_map(peers_of));
+        for peer in connections.new.into_iter().flat_map(peers_of) {
+            *self.all.entry(peer).or_default() += 1;
+        }
+        for peer in connections.old.into_iter().flat_map(peers_of) {
+            if let Some(count @ 2..) = self.all.remove(&peer) {
+                self.all.insert(peer, count - 1);
+            }
+        }
+        let change = former.change_to(&self.protected);
+        // The default, 0.0.0.0/0, contains all peers.
+        for net in change.map_or([IpNet::default()].into(), |change| change.prefixes) {
+            if let IpNet::V4(net) = net {
+                let within = self.all.range(net.network()..=net.broadcast());
+                affected.extend(within.map(|(peer, _)| *peer));
+            }
+        }
+        for peer in affected {
+            let address = IpAddr::V4(peer);
+            match self.all.contains_key(&peer) && self.protected.has(address.into()) {
+                true => self.covered.insert(address),
+                false => self.covered.remove(&address),
+            };
+        }
+    }
+}
+
+/// An IPv4 address in each network from which a connection's peer may come.
+fn peers_of(connection: &Connection) -> impl Iterator<Item = Ipv4Addr> + use<> {
+    let addresses = connection.remote_addrs.iter();
+    let narrow = addresses.filter(|net| net.prefix_len() > 0);
+    let hosts: Vec<IpAddr> = narrow.filter_map(|net| net.hosts().next()).collect();
+    let is_open = hosts.is_empty() || !connection.remote_names.is_empty();
+    let all = hosts.into_iter().chain(is_open.then_some(ANYBODY));
+    all.filter_map(|peer| match peer {
+        IpAddr::V4(peer) => Some(peer),
+        IpAddr::V6(_) => None,
+    })
 }
 
 /// Describes the on-link networks that a policy routes into tunnels. Hosts there, perhaps an

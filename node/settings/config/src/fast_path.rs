@@ -29,7 +29,7 @@ pub fn inner_obstacle(policy: &Policy) -> Option<String> {
             "pool {name:?} is masqueraded or isolated, which needs the firewall"
         ));
     }
-    policy.connections.templates().find_map(|connection| {
+    policy.connections.representatives().find_map(|connection| {
         let mut children = connection.children.iter();
         let child = children.find(|child| !child.nat.is_empty() || !child.marks.is_none())?;
         let name = &child.name;

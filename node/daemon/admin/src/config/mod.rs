@@ -266,7 +266,7 @@ impl PolicyCall<'_> {
 
 /// Refuses a connection of a document whose pool is not in the resulting policy.
 fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError> {
-    for connection in given.connections.templates() {
+    for connection in given.connections.representatives() {
         if let Some(pool) = connection.pools.iter().find(|p| whole.pool(p).is_none()) {
             return Err(AdminError::Refused(format!(
                 "connection {:?} names pool {pool:?}, which neither the file nor the policy has; nothing was changed",

@@ -45,7 +45,7 @@ pub(super) fn owed(service: &GatewayService, state: &State) -> BTreeSet<(String,
 fn accounts(policy: &Policy, group: &RadiusGroup) -> bool {
     let mut named = policy
         .connections
-        .templates()
+        .representatives()
         .filter_map(|c| c.accounting.as_ref());
     group.accounting || named.any(|name| *name == group.name)
 }
@@ -61,7 +61,12 @@ fn configured(service: &GatewayService, policy: &Policy, group: &RadiusGroup) ->
     let mut own = service.outer_addresses(policy);
     own.retain(|_| speaks_for_siblings(service, policy));
     if policy.gateways.is_empty() {
-        let named = || policy.connections.templates().flat_map(|c| &c.local_addrs);
+        let named = || {
+            policy
+                .connections
+                .representatives()
+                .flat_map(|c| &c.local_addrs)
+        };
         own.retain(|address| named().any(|net| *net == (*address).into()));
     }
     own

@@ -39,7 +39,7 @@ struct TrackerState {
     members: BTreeSet<IpNet>,
     /// Prefixes of Child SAs in the local data plane, each with our SPI.
     children: BTreeSet<(u32, IpNet)>,
-    /// Prefixes outside the policy that IKE SAs anywhere in the cluster need.
+    /// The [`needs`] of IKE SAs anywhere in the cluster.
     cluster: HashMap<SaId, Vec<IpNet>>,
     /// The fixed addresses that are reserved for particular peers, and the state's digest of them.
     fixed: (u64, BTreeSet<IpNet>),
@@ -66,20 +66,26 @@ impl PrefixTracker {
     /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &ReplicatedLog) {
         let mut inner = self.inner.lock();
-        let former = std::mem::replace(&mut inner.policy, ProtectedPrefixes::of(policy));
+        let now = ProtectedPrefixes::of(policy);
+        let former = std::mem::replace(&mut inner.policy, now.clone());
         let interfaces: Vec<InterfaceSpec> = policy.interfaces.iter().map(spec).collect();
         if inner.is_applied
             && interfaces == inner.interfaces
-            && let Some(more) = inner.added_since(&former)
+            && let Some(change) = former.change_to(&now)
         {
-            inner.is_applied = more.is_empty() || report(plane.protect_more(&more));
+            let records = log.read(|state| {
+                let all = change.connections.iter().flat_map(|c| state.sas_for(c));
+                Vec::from_iter(all.map(|r| (r.id, Some(Arc::clone(r)))))
+            });
+            let changes = inner.change(&change.prefixes, needs(&now, records));
+            inner.is_applied = apply(plane, changes);
             apply(plane, inner.update_fixed(log.read(fixed)));
             return;
         }
         inner.begun = true;
         let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
         inner.seen = seen;
-        inner.update_all(needs(all));
+        inner.update_all(needs(&now, all));
         inner.update_fixed(log.read(fixed));
         // A network must stay protected while it moves from an interface to a protected prefix, or
         // back.
@@ -123,9 +129,10 @@ impl PrefixTracker {
             (state.changes(), news.ok_or_else(|| all_records(state)))
         });
         inner.seen = now;
-        let changes = match news {
-            Ok(news) => inner.update(needs(news)),
-            Err(all) => inner.update_all(needs(all)),
+        let needs = |records| needs(&inner.policy, records);
+        let changes = match news.map(needs).map_err(needs) {
+            Ok(news) => inner.update(news),
+            Err(all) => inner.update_all(all),
         };
         apply(plane, changes);
         let known = inner.fixed.0;
@@ -151,15 +158,19 @@ impl PrefixTracker {
     /// Releases the prefixes of a removed Child SA.
     pub(crate) fn release(&self, plane: &Arc<dyn DataPlane>, spi_in: u32) {
         let mut inner = self.inner.lock();
-        inner.release(spi_in).apply(plane);
+        apply(plane, (Vec::new(), inner.release(spi_in)));
     }
 }
 
-fn apply(plane: &Arc<dyn DataPlane>, (more, released): (Vec<ProtectedPrefix>, Released)) {
-    if !more.is_empty() {
-        report(plane.protect_more(&more));
-    }
-    released.apply(plane);
+/// Adds entries before it removes others, and returns whether the data plane has accepted all.
+fn apply(
+    plane: &Arc<dyn DataPlane>,
+    (mut more, released): (Vec<ProtectedPrefix>, Released),
+) -> bool {
+    more.extend(released.again);
+    let is_added = more.is_empty() || report(plane.protect_more(&more));
+    let is_removed = released.gone.is_empty() || report(plane.unprotect(&released.gone));
+    is_added && is_removed
 }
 
 /// The fixed addresses outside any pool. An address within a pool is routed with that pool, and for
@@ -212,11 +223,16 @@ fn all_records(state: &State) -> Records {
     all.collect()
 }
 
-fn needs(records: Records) -> Needs {
+/// The prefixes of IKE SAs that the policy does not protect for their own connections. These are
+/// rare: they come from a peer at an address outside the policy, or from selectors that an earlier
+/// policy allowed. Another connection may cover them, and a change of that must not open them.
+fn needs(policy: &ProtectedPrefixes, records: Records) -> Needs {
     let of = |record: Arc<Record>| {
         let ours_to_route = record.children().iter().filter(|c| c.interface.is_none());
         let selectors = ours_to_route.flat_map(|c| &c.remote_ts);
-        selectors.flat_map(TrafficSelector::networks).collect()
+        let all = selectors.flat_map(TrafficSelector::networks);
+        all.filter(|net| !policy.has_for(&record.connection, *net))
+            .collect()
     };
     let each = records.into_iter();
     each.map(|(id, record)| (id, record.map(of).unwrap_or_default()))
@@ -232,35 +248,37 @@ struct Released {
     gone: Vec<IpNet>,
 }
 
-impl Released {
-    fn apply(self, plane: &Arc<dyn DataPlane>) {
-        if !self.again.is_empty() {
-            report(plane.protect_more(&self.again));
-        }
-        if !self.gone.is_empty() {
-            report(plane.unprotect(&self.gone));
-        }
-    }
-}
-
 impl TrackerState {
     /// Whether the policy protects a prefix.
     fn covered(&self, net: &IpNet) -> bool {
         self.policy.has(*net)
     }
 
-    /// The entries that the policy has gained since an earlier one. `None` if that is not all: if
-    /// it has lost an entry or gained an exception, or now covers the prefix of an SA or a member.
-    fn added_since(&self, former: &ProtectedPrefixes) -> Option<Vec<ProtectedPrefix>> {
-        let added = |net: IpNet| {
-            let mut held = self.held.range(net..).map(|(held, _)| held);
-            let is_plain = (former.get(net), self.policy.get(net)) == (None, Some(false))
-                && held.next().is_none_or(|held| !net.contains(held))
-                && !self.members.contains(&net);
-            is_plain.then(|| entry(net, false))
-        };
-        let changed = former.changed_in(&self.policy);
-        changed.into_iter().map(added).collect()
+    /// Follows a change of the policy's entries for these prefixes. `news` has the SAs of the
+    /// connections that have changed.
+    fn change(
+        &mut self,
+        prefixes: &BTreeSet<IpNet>,
+        news: Needs,
+    ) -> (Vec<ProtectedPrefix>, Released) {
+        let mut affected = prefixes.clone();
+        for net in prefixes {
+            // Prefixes are ordered by their first addresses, and then by their lengths.
+            let held = self.held.range(net..).map(|(held, _)| *held);
+            affected.extend(held.take_while(|held| net.contains(held)));
+        }
+        let (mut more, mut released) = self.update(news);
+        more.retain(|p| !affected.contains(&p.prefix));
+        released.again.retain(|p| !affected.contains(&p.prefix));
+        released.gone.retain(|prefix| !affected.contains(prefix));
+        for &prefix in affected.difference(&self.members) {
+            let is_held = self.held.contains_key(&prefix) && !self.covered(&prefix);
+            match is_held.then_some(false).or(self.policy.get(prefix)) {
+                Some(bypass) => more.push(entry(prefix, bypass)),
+                None => released.gone.push(prefix),
+            }
+        }
+        (more, released)
     }
 
     /// Whether an SA holding this prefix makes no difference to the data plane.
@@ -328,10 +346,7 @@ impl TrackerState {
         let mut more = Vec::new();
         let mut released = Released::default();
         for (id, needed) in news {
-            // Such prefixes are rare: they come from a peer at an address outside the policy, or
-            // from selectors that an earlier policy allowed.
-            let beyond_policy = needed.into_iter().filter(|net| !self.is_settled(net));
-            let needed: Vec<IpNet> = beyond_policy.collect();
+            let needed = Vec::from_iter(needed);
             let before = self.cluster.get(&id).map_or(&[][..], Vec::as_slice);
             if before == needed {
                 continue;
@@ -416,6 +431,11 @@ fn report(done: Result<(), PlaneError>) -> bool {
 mod tests {
     use super::*;
     use evergate_config::parse;
+    use evergate_ike::{
+        policy::{ChildConfig, Connection},
+        record::{ChildRecord, Phase},
+        samples,
+    };
     use std::path::Path;
 
     fn policy(text: &str) -> Policy {
@@ -550,34 +570,93 @@ mod tests {
         assert_eq!(released.gone, [carol.parse().unwrap()]);
     }
 
-    #[test]
-    fn only_a_plain_addition_is_applied_as_a_difference() {
-        let of = |remote: &str| {
-            let text = format!(
-                "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = [{remote}]"
-            );
-            ProtectedPrefixes::of(&policy(&text))
+    /// An IKE SA of a connection, with a Child SA for a network.
+    fn record(id: u64, connection: &str, net: &str) -> (SaId, Option<Arc<Record>>) {
+        let child = ChildRecord {
+            remote_ts: [TrafficSelector::network(net.parse().unwrap())]
+                .into_iter()
+                .collect(),
+            ..samples::child(256)
         };
-        let former = of("'10.2.0.0/16'");
-        let added = |remote: &str| {
+        let phase = Phase::Established(Box::new(samples::established(vec![child])));
+        let record = Record {
+            connection: connection.into(),
+            ..samples::record(id, phase)
+        };
+        (record.id, Some(Arc::new(record)))
+    }
+
+    #[test]
+    fn a_difference_leads_to_the_same_entries_as_the_whole_policy() {
+        let networks = [
+            "none",
+            "10.0.0.0/8",
+            "10.1.0.0/16",
+            "10.1.2.0/24",
+            "10.2.0.0/16",
+            "10.2.0.9/32",
+            "10.77.0.11/32",
+        ];
+        let site = |(name, net): (&str, &str)| {
+            let child = ChildConfig {
+                local_ts: vec!["10.1.0.0/16".parse().unwrap()],
+                remote_ts: vec![net.parse().ok()?],
+                ..samples::child_config()
+            };
+            Some(Connection {
+                name: name.to_owned(),
+                children: vec![child],
+                ..samples::connection()
+            })
+        };
+        let of = |pair: [&str; 2]| {
+            ProtectedPrefixes::of(&Policy {
+                connections: ["a", "b"].into_iter().zip(pair).filter_map(site).collect(),
+                ..Policy::default()
+            })
+        };
+        let policies = Vec::from_iter(networks.iter().flat_map(|a| networks.map(|b| of([a, b]))));
+        let sas = vec![
+            record(1, "a", "10.2.0.9/32"),
+            record(2, "b", "10.1.2.0/25"),
+            record(3, "c", "10.2.0.0/16"),
+        ];
+        let whole = |policy: &ProtectedPrefixes| {
             let mut inner = TrackerState {
-                policy: former.clone(),
+                policy: policy.clone(),
                 members: ["10.77.0.11/32".parse().unwrap()].into(),
                 ..TrackerState::default()
             };
             inner.hold(1, &[range("10.4.0.9", "10.4.0.9")]);
-            inner.policy = of(remote);
-            inner.added_since(&former).map(|more| text(&more).concat())
+            inner.update_all(needs(policy, sas.clone()));
+            inner
         };
-        assert_eq!(added("'10.2.0.0/16'").unwrap(), "");
-        assert_eq!(
-            added("'10.2.0.0/16', '10.3.0.0/16'").unwrap(),
-            "10.3.0.0/16"
-        );
-        assert_eq!(added("'10.3.0.0/16'"), None, "a removal");
-        assert_eq!(added("'10.2.0.0/16', '10.0.0.0/15'"), None, "an exception");
-        assert_eq!(added("'10.2.0.0/16', '10.4.0.0/16'"), None, "an SA's");
-        assert_eq!(added("'10.2.0.0/16', '10.77.0.11'"), None, "a member's");
+        let entries = |all: Vec<ProtectedPrefix>| {
+            BTreeMap::from_iter(all.into_iter().map(|p| (p.prefix, p.bypass)))
+        };
+        let mut differences = 0;
+        for former in &policies {
+            for now in &policies {
+                let Some(change) = former.change_to(now) else {
+                    continue;
+                };
+                differences += 1;
+                let mut inner = whole(former);
+                let mut in_plane = entries(inner.all());
+                inner.policy = now.clone();
+                let mut changed = sas.clone();
+                changed.retain(|(_, r)| {
+                    change
+                        .connections
+                        .contains(&*r.as_ref().unwrap().connection)
+                });
+                let (more, released) = inner.change(&change.prefixes, needs(now, changed));
+                in_plane.extend(entries([more, released.again].concat()));
+                in_plane.retain(|prefix, _| !released.gone.contains(prefix));
+                assert_eq!(in_plane, entries(whole(now).all()), "{change:?}");
+            }
+        }
+        assert!(differences > policies.len().pow(2) / 2);
     }
 
     #[test]

@@ -107,7 +107,7 @@ fn child_for<'p>(
     policy: &'p Policy,
     packet: &TriggerPacket,
 ) -> Option<(&'p Connection, &'p ChildConfig)> {
-    let all = policy.connections.initiating();
+    let all = policy.connections.reaching(packet.dst, packet.interface);
     let all = all.flat_map(|connection| connection.children.iter().map(move |c| (connection, c)));
     let mut fitting = all.filter(|(connection, c)| is_wanted(c) && is_for(connection, c, packet));
     let first = fitting.next()?;

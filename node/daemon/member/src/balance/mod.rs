@@ -123,7 +123,7 @@ impl Destinations for ClusterDestinations {
 
 /// Whether any peers are spread by load.
 fn is_in_use(policy: &Policy) -> bool {
-    let mut connections = policy.connections.templates();
+    let mut connections = policy.connections.representatives();
     policy.has_distinct_gateways() && connections.any(|c| c.redirect == RedirectPolicy::Load)
 }
 

@@ -135,7 +135,7 @@ impl Group {
 
     /// The clients that the policy has a use for.
     fn clients(&self, policy: &Policy) -> Vec<&Client> {
-        let mut connections = policy.connections.templates();
+        let mut connections = policy.connections.representatives();
         let is_named = connections.any(|c| c.accounting.as_ref() == Some(&self.config.name));
         let acct = (self.config.accounting || is_named).then_some(&self.acct);
         [&self.auth].into_iter().chain(acct).collect()

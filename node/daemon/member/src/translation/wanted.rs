@@ -77,7 +77,10 @@ pub(super) fn gateway_sources(
 /// The networks that local selectors name, as their hosts know them. A full tunnel names none.
 pub(super) fn protected(policy: &Policy) -> Vec<IpNet> {
     let mut all = BTreeSet::new();
-    let children = policy.connections.templates().flat_map(|c| &c.children);
+    let children = policy
+        .connections
+        .representatives()
+        .flat_map(|c| &c.children);
     // Children without remote selectors are exceptions.
     for child in children.filter(|child| !child.remote_ts.is_empty()) {
         all.extend(

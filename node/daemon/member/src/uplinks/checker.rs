@@ -322,7 +322,9 @@ fn peers(policy: &Policy, outer: IpAddr) -> Vec<IpAddr> {
     };
     let has_host = |c: &Connection| c.remote_hosts().next().is_some();
     let connections = &policy.connections;
-    let is_anywhere = connections.templates().any(|c| may_use(c) && !has_host(c));
+    let is_anywhere = connections
+        .representatives()
+        .any(|c| may_use(c) && !has_host(c));
     let known = connections.with_settings(|c| may_use(c) && has_host(c));
     let unknown = ANYBODY.into_iter().filter(|_| is_anywhere);
     let all = unknown.chain(known.into_iter().flat_map(Connection::remote_hosts));

@@ -266,7 +266,7 @@ impl Policy {
     fn all_authorities(&self) -> impl Iterator<Item = &Authority> {
         let auths = self
             .connections
-            .templates()
+            .representatives()
             .flat_map(Connection::remote_auths);
         let named = auths.flat_map(|auth| match auth.certificates() {
             RemoteAuth::Pubkey { authorities, .. } => &authorities[..],

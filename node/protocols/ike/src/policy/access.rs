@@ -129,7 +129,7 @@ pub enum Bucket {
 impl Policy {
     /// Whether a connection has `access_rules`.
     pub fn has_access_rules(&self) -> bool {
-        self.connections.templates().any(|c| c.access_rules)
+        self.connections.representatives().any(|c| c.access_rules)
     }
 }
 

@@ -66,7 +66,7 @@ impl Policy {
             return Some(format!("{name} is a name of the console"));
         }
         let mut checked = BTreeSet::new();
-        for connection in self.connections.templates() {
+        for connection in self.connections.representatives() {
             for round in 0..connection.rounds().0 {
                 let user = &connection.name;
                 let auth = connection.local_auth(round);

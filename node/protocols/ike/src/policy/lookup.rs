@@ -4,32 +4,26 @@
 //! Connections are indexed by the peer's identity, or else by its addresses. Only those that have
 //! an identity pattern and cover the peer's address are tried one by one, as are the secrets that
 //! have a pattern.
-//!
-//! Connections are also grouped by [template](Resources::templates), so that a question about their
-//! settings is asked once for all sites that are alike.
 
 use super::{
-    Connection, IndexKey, Policy, RemoteAuth, Resource, Resources, SharedSecret, StartAction,
-    name_of,
+    ChildConfig, Connection, IndexKey, Policy, RemoteAuth, Resource, Resources, SharedSecret,
+    StartAction, name_of,
 };
 use crate::{
     encoding::encode,
     identity::{IdPattern, Identity},
     protected_prefixes::ANYBODY,
 };
-use evergate_model::{Secret, selector::SelectorTemplate};
+use evergate_model::{InterfaceId, Secret, selector::SelectorTemplate};
 use ipnet::IpNet;
-use std::{
-    mem::take,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 /// A network of remote addresses; `None` for any address.
 type Peers = Option<IpNet>;
 
 /// The values by which connections and secrets are indexed.
 #[derive(Hash)]
-enum Key<'a> {
+pub(super) enum Key<'a> {
     /// Connections with remote networks of one family, grouped by prefix length.
     PrefixLengths { is_ipv4: bool },
     /// Connections for these peers.
@@ -42,12 +36,13 @@ enum Key<'a> {
     Pattern(&'a IdPattern),
     /// Connections and secrets for exactly the identity of this [name](name_of).
     Identity(String),
-    /// All connections, grouped by [template](Connection::template).
-    Templates,
-    /// Connections that [protect](Connection::site_networks) this very network.
-    Protecting(IpNet),
-    /// Connections that protect networks of one family, grouped by prefix length.
-    ProtectedLengths { is_ipv4: bool },
+    /// All connections, grouped by [settings](Connection::settings_digest).
+    Settings,
+    /// Connections that have a child with this interface and this very
+    /// [remote network](Connection::remote_networks).
+    Reaching(Option<InterfaceId>, IpNet),
+    /// Connections with such networks of one family, grouped by prefix length.
+    ReachedLengths { is_ipv4: bool },
     /// Connections that may initiate by themselves.
     Initiating,
     /// Connections whose peers log in by EAP.
@@ -61,7 +56,7 @@ enum Key<'a> {
 }
 
 impl Key<'_> {
-    fn digest(&self) -> IndexKey {
+    pub(super) fn digest(&self) -> IndexKey {
         IndexKey::of(self)
     }
 
@@ -79,11 +74,13 @@ impl Resource for Connection {
         let kind = self.kind();
         let mut keys = vec![(remote_id_key(&self.remote_id), 0)];
         let mut add = |key: Key<'_>, group| keys.push((key.digest(), group));
-        add(Key::Templates, self.template());
-        for net in self.site_networks() {
-            let is_ipv4 = net.addr().is_ipv4();
-            add(Key::Protecting(net), 0);
-            add(Key::ProtectedLengths { is_ipv4 }, net.prefix_len().into());
+        add(Key::Settings, self.settings_digest());
+        for child in &self.children {
+            for net in self.remote_networks(child) {
+                let is_ipv4 = net.addr().is_ipv4();
+                add(Key::Reaching(child.interface_id(), net), 0);
+                add(Key::ReachedLengths { is_ipv4 }, net.prefix_len().into());
+            }
         }
         for peers in self.peers() {
             add(Key::Covering(peers), 0);
@@ -122,39 +119,20 @@ impl Connection {
         }
     }
 
+    /// The networks of a child's remote selectors. `dynamic` stands for the peer's outer addresses.
+    fn remote_networks(&self, child: &ChildConfig) -> Vec<IpNet> {
+        let networks = child.remote_ts.iter().flat_map(|template| match template {
+            SelectorTemplate::Fixed(ts) => ts.networks(),
+            SelectorTemplate::Dynamic { .. } => self.remote_hosts().map(IpNet::from).collect(),
+        });
+        networks.collect()
+    }
+
     /// The outer addresses of the peer, if the connection admits none but these single ones.
     pub(crate) fn only_hosts(&self) -> Option<Vec<IpAddr>> {
         let hosts = Vec::from_iter(self.remote_hosts());
         let is_all = hosts.len() == self.remote_addrs.len() && self.remote_names.is_empty();
         (is_all && !hosts.is_empty()).then_some(hosts)
-    }
-
-    /// A digest of all settings but those in which the sites of a template differ.
-    fn template(&self) -> u64 {
-        let mut shared = self.clone();
-        let mut has = vec![self.remote_hosts().next().is_some()];
-        shared.name.clear();
-        has.push(take(&mut shared.remote_addrs).is_empty());
-        has.push(take(&mut shared.remote_names).is_empty());
-        has.push(self.remote_id.exact().is_some());
-        if self.remote_id.exact().is_some() {
-            shared.remote_id = IdPattern::Any;
-        }
-        if let RemoteAuth::Pubkey {
-            certificates,
-            raw_keys,
-            ..
-        } = &mut shared.auth.remote
-        {
-            has.extend([take(certificates).is_empty(), take(raw_keys).is_empty()]);
-        }
-        for child in &mut shared.children {
-            let remote = take(&mut child.remote_ts);
-            let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
-            has.extend([remote.iter().any(is_fixed), remote.iter().all(is_fixed)]);
-            child.name.clear();
-        }
-        IndexKey::of(&&encode(&(shared, has))[..]).0
     }
 
     /// A digest of all that a responder reads of a connection before it knows the peer's identity.
@@ -248,44 +226,29 @@ impl Resources<Connection> {
         Some(rivals)
     }
 
-    /// The first connection of each template, in order.
-    ///
-    /// The connections of a template differ only in their names and those of their children, in
-    /// `remote_addrs`, `remote_names`, an exact `remote_id`, the first round's pinned certificates
-    /// and raw keys, and `remote_ts`. They agree in which of these they have, in whether a remote
-    /// address is a single one, and in whether there are fixed and `dynamic` remote selectors.
-    pub fn templates(&self) -> impl Iterator<Item = &Connection> + Clone {
-        self.first_of_groups(&[Key::Templates.digest()]).into_iter()
-    }
-
-    /// The connections that meet a condition, in order. The condition is asked once for each
-    /// [template](Self::templates), and must not depend on what its connections differ in.
-    pub fn with_settings(&self, is_meant: impl Fn(&Connection) -> bool) -> Vec<&Connection> {
-        self.in_groups(Key::Templates.digest(), is_meant)
-    }
-
-    /// Changes the connections [with some settings](Self::with_settings). Those that stay as they
-    /// are stay shared.
-    pub fn update(
-        &mut self,
-        is_meant: impl Fn(&Connection) -> bool,
-        change: impl FnMut(&mut Connection),
-    ) {
-        let meant = self.with_settings(is_meant).into_iter();
-        let names = Vec::from_iter(meant.map(|connection| connection.name.clone()));
-        self.change_each(&names, change);
-    }
-
     /// Whether this very network is among the [`Connection::site_networks`] of a connection.
     pub(crate) fn protects(&self, net: IpNet) -> bool {
-        let mut found = self.with_any(vec![Key::Protecting(net).digest()]);
+        let mut found = self.with_any(vec![Key::Reaching(None, net).digest()]);
         found.any(|connection| connection.site_networks().contains(&net))
     }
 
-    /// The prefix lengths of all [`Connection::site_networks`] of one family.
-    pub(crate) fn protected_lengths(&self, is_ipv4: bool) -> impl Iterator<Item = u8> {
-        let lengths = self.groups(Key::ProtectedLengths { is_ipv4 }.digest());
+    /// The prefix lengths of all remote networks of one family.
+    pub(crate) fn remote_lengths(&self, is_ipv4: bool) -> impl Iterator<Item = u8> {
+        let lengths = self.groups(Key::ReachedLengths { is_ipv4 }.digest());
         lengths.filter_map(|length| length.try_into().ok())
+    }
+
+    /// The connections that have a child with this interface whose remote selectors contain an
+    /// address, in order. The result includes others, which the caller must exclude.
+    pub fn reaching(
+        &self,
+        address: IpAddr,
+        interface: Option<InterfaceId>,
+    ) -> impl Iterator<Item = &Connection> {
+        let lengths = self.remote_lengths(address.is_ipv4());
+        let networks = lengths.filter_map(|length| IpNet::new(address, length).ok());
+        let keys = networks.map(|net| Key::Reaching(interface, net.trunc()).digest());
+        self.with_any(keys.collect())
     }
 
     /// The connections with `always_up` or with an action in a child, in order.
@@ -398,6 +361,7 @@ impl Policy {
 mod tests {
     use super::*;
     use crate::samples;
+    use evergate_model::selector::TrafficSelector;
     use proptest::{collection::vec, prelude::*, sample::select};
 
     const IDS: &[&str] = &[
@@ -440,6 +404,16 @@ mod tests {
                     ..samples::connection()
                 };
                 connection.auth.send_certreq = asks;
+                let fixed = connection
+                    .local_addrs
+                    .iter()
+                    .copied()
+                    .map(TrafficSelector::network);
+                let remote_ts = fixed.map(SelectorTemplate::Fixed).collect();
+                connection.children.push(ChildConfig {
+                    remote_ts,
+                    ..samples::child_config()
+                });
                 policy.connections.push(connection);
             }
             for ids in secrets {
@@ -470,6 +444,9 @@ mod tests {
                 let first = policy.distinct_candidates(ends[0], ends[1]).find(is_so);
                 prop_assert_eq!(first, scan().find(is_so));
             }
+            let reaches = |c: &&Connection| c.local_addrs.iter().any(|net| net.contains(&remote));
+            let reaching = policy.connections.reaching(remote, None);
+            prop_assert!(reaching.eq(policy.connections.iter().filter(reaches)));
             let fitting = policy.secrets.iter().filter(|s| s.fit(&ours, &theirs).is_some());
             let best = fitting.max_by_key(|s| s.fit(&ours, &theirs));
             prop_assert_eq!(policy.shared_secret(&ours, &theirs), best);

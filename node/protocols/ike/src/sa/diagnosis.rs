@@ -27,6 +27,9 @@ use x509_cert::der::DateTime;
 /// Maximum number of items listed. A policy can have thousands of connections.
 const MAX_LISTED: usize = 8;
 
+/// Maximum number of items among which distinct ones are looked for. Thousands may be equal.
+const MAX_COMPARED: usize = 256;
+
 /// The parameters that the two ends could not agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
@@ -94,7 +97,7 @@ impl Mismatch {
 /// The first distinct items: one more than are listed, if there are that many.
 fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
-    for item in items {
+    for item in items.into_iter().take(MAX_COMPARED) {
         if !distinct.contains(&item) {
             distinct.push(item);
         }

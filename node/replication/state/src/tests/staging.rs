@@ -71,10 +71,9 @@ fn set(state: &mut State, after: Policy) {
 /// The policy in force with another port for one site.
 fn with_port(state: &State, port: u16) -> Policy {
     let mut policy = Policy::clone(state.policy());
-    let is_meant = |c: &Connection| c.name == "site5";
-    policy
-        .connections
-        .update(is_meant, |c| c.remote_port = port);
+    let mut site = policy.connection("site5").unwrap().clone();
+    site.remote_port = port;
+    policy.connections.apply(&Change::Put(Arc::new(site)));
     policy
 }
 

@@ -32,7 +32,7 @@ struct Generalities<'a> {
 
 impl<'a> Generalities<'a> {
     fn of(policy: &'a Policy) -> Self {
-        let rounds = || policy.connections.templates().flat_map(keyed);
+        let rounds = || policy.connections.representatives().flat_map(keyed);
         let patterns = rounds().map(|(_, remote)| remote);
         let patterns = patterns.filter(|remote| remote.exact().is_none());
         let has_secret = |remote| (remote, first_naming(policy, remote).is_some());
@@ -84,7 +84,7 @@ pub(super) fn excerpts(before: &Policy, after: &Policy) -> Option<[Policy; 2]> {
     selection.add(connections.entries());
     selection.add_users_of_secrets();
     for policy in [before, after] {
-        selection.add(policy.connections.templates());
+        selection.add(policy.connections.representatives());
         let kinds = policy.secrets.first_of_kinds().into_iter();
         selection.secrets.extend(kinds.map(|s| &s.name[..]));
     }
@@ -109,8 +109,11 @@ impl<'a> Selection<'a> {
 
     /// Whether a secret is for more peers than it names: by a pattern, or by an identity of ours.
     fn is_for_many(&self, secret: &SharedSecret) -> bool {
-        let templates = self.versions.iter().flat_map(|p| p.connections.templates());
-        let mut ours = templates.flat_map(keyed).filter_map(|(local, _)| local);
+        let alike = self
+            .versions
+            .iter()
+            .flat_map(|p| p.connections.representatives());
+        let mut ours = alike.flat_map(keyed).filter_map(|(local, _)| local);
         match &secret.ids[..] {
             [] => true,
             [only] => only.exact().is_none() || ours.any(|id| only.matches(id)),

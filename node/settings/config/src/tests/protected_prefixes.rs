@@ -3,7 +3,7 @@
 use crate::parse;
 use evergate_ike::{
     policy::Policy,
-    protected_prefixes::{ProtectedPrefixes, cut_off, excepted},
+    protected_prefixes::{CoveredPeers, ProtectedPrefixes, cut_off, excepted},
 };
 use std::path::Path;
 
@@ -81,4 +81,31 @@ fn members_in_protected_networks_are_named() {
                 .starts_with("10.0.0.0/8 in a remote_ts contains members (10.77.0.1, 10.77.0.2)"),
         "{said:?}"
     );
+}
+
+#[test]
+fn the_peers_inside_protected_networks_follow_each_change() {
+    let site = |name: &str, address: &str, network: &str| {
+        format!(
+            "[connections.{name}]\nremote_addrs = ['{address}']\n\
+             children.x = {{ local_ts = ['10.1.0.0/16'], remote_ts = ['{network}'] }}\n"
+        )
+    };
+    let a = site("a", "10.3.0.1", "10.2.0.0/16");
+    let b = site("b", "10.1.0.1", "10.3.0.0/16");
+    let twin = site("twin", "10.3.0.1", "10.4.0.0/16");
+    let all = site("all", "0.0.0.0/0", "0.0.0.0/0");
+    let mut peers = CoveredPeers::default();
+    for (sites, expected) in [
+        (vec![&a], "[]"),
+        (vec![&a, &b], "[10.3.0.1]"),
+        (vec![&a, &b, &twin], "[10.3.0.1]"),
+        (vec![&b, &twin], "[10.3.0.1]"),
+        (vec![&b], "[]"),
+        (vec![&b, &twin, &all], "[10.3.0.1, 192.0.0.8]"),
+        (vec![&twin], "[]"),
+    ] {
+        peers.follow(&policy(&String::from_iter(sites.into_iter().cloned())));
+        assert_eq!(format!("{:?}", peers.addresses()), expected);
+    }
 }
