@@ -158,6 +158,8 @@ pub(super) struct Load<'s> {
     /// Number of clients started beyond the configured count.
     more: u32,
     checks: Checks,
+    /// The clients whose handshakes have ended, well or not, with their IKE SAs.
+    outcomes: Vec<(u32, SaId)>,
     /// IVs of received messages, if tracking is enabled.
     ivs_seen: Option<IkeIvs>,
 }
@@ -185,6 +187,7 @@ impl<'s> Load<'s> {
             tally: Tally::default(),
             more: 0,
             checks: Checks::default(),
+            outcomes: Vec::new(),
             ivs_seen: None,
         })
     }
@@ -245,6 +248,32 @@ impl<'s> Load<'s> {
             self.more += 1;
         }
         Ok(())
+    }
+
+    /// Makes `count` clients beyond the configured count, and then sends all their first messages.
+    /// Returns the time at which the first was sent.
+    pub(super) fn begin_together(&mut self, count: u32) -> anyhow::Result<Instant> {
+        let mut prepared = Vec::new();
+        for _ in 0..count {
+            prepared.push(self.prepare(self.next_number())?);
+            self.more += 1;
+        }
+        let began = Instant::now();
+        for id in prepared {
+            self.step(id, Input::Timeout)?;
+        }
+        Ok(began)
+    }
+
+    /// Returns the clients whose handshakes have ended since the last call, with their IKE SAs.
+    pub(super) fn take_outcomes(&mut self) -> Vec<(u32, SaId)> {
+        std::mem::take(&mut self.outcomes)
+    }
+
+    /// Returns the Child SA of an IKE SA, with the index of its socket pair.
+    pub(super) fn child_of(&self, id: SaId) -> Option<(usize, &ChildRecord)> {
+        let client = self.sas.get(&id)?;
+        Some((client.link, client.sa.record().children().first()?))
     }
 
     /// Returns the number of the next additional client.
@@ -336,7 +365,13 @@ impl<'s> Load<'s> {
         self.tally
     }
 
-    fn start(&mut self, number: u32) -> anyhow::Result<()> {
+    /// Starts the handshake of a client.
+    pub(super) fn start(&mut self, number: u32) -> anyhow::Result<()> {
+        let id = self.prepare(number)?;
+        self.step(id, Input::Timeout) // the first message is due at once
+    }
+
+    fn prepare(&mut self, number: u32) -> anyhow::Result<SaId> {
         let link = number as usize % self.links.len();
         let now = self.shared.clock.now();
         let policy = self.clients.policy_of(number)?;
@@ -368,7 +403,7 @@ impl<'s> Load<'s> {
         self.insert(record, number, link, Stage::Connecting);
         self.busy += 1;
         self.tally.started += 1;
-        self.step(id, Input::Timeout) // the first message is due at once
+        Ok(id)
     }
 
     fn insert(&mut self, record: Record, number: u32, link: usize, stage: Stage) {
@@ -647,6 +682,7 @@ impl<'s> Load<'s> {
         match client.stage {
             Stage::Connecting if up || closed.is_some() => {
                 self.busy -= 1;
+                self.outcomes.push((client.number, record.id));
                 self.tally.retransmits += client.timed_sends.saturating_sub(1);
                 if up && !record.children().is_empty() {
                     self.tally

@@ -10,6 +10,7 @@ mod load;
 mod packets;
 mod report;
 mod scale;
+mod storm;
 #[cfg(test)]
 mod tests;
 mod traffic;

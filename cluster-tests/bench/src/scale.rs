@@ -6,15 +6,17 @@
 //! - `connect N RATE` sets up N more IKE SAs at RATE per second, without waiting for responses; a
 //!   rate of 0 goes as fast as `--concurrency` allows;
 //! - `burst N RATE` does the same, and deletes them afterwards;
+//! - `storm N ADDRESS` has N more peers [connect at once](super::storm), and send to ADDRESS;
 //! - `check DELAY SECONDS` makes each peer send a liveness check after DELAY milliseconds of
 //!   silence, for SECONDS;
 //! - `quit`, or the end of the input.
 
-use super::{handshake, load::Load, report::percentile};
+use super::{handshake, load::Load, report::percentile, storm};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use std::{
     io::Write,
+    net::Ipv4Addr,
     sync::mpsc::{Receiver, TryRecvError},
     time::{Duration, Instant},
 };
@@ -59,6 +61,17 @@ struct Counts {
     retransmits: u64,
 }
 
+impl Counts {
+    fn since(self, before: Self) -> Self {
+        Self {
+            begun: self.begun - before.begun,
+            succeeded: self.succeeded - before.succeeded,
+            failed: self.failed - before.failed,
+            retransmits: self.retransmits - before.retransmits,
+        }
+    }
+}
+
 /// Runs the benchmark until standard input closes.
 ///
 /// # Errors
@@ -96,10 +109,11 @@ impl Bench<'_> {
                         self.load.delete_from(first)?;
                         self.settle(Instant::now() + self.timeout)?;
                     }
+                    ["storm", n, to] => self.storm(n.parse()?, to.parse()?)?,
                     ["check", delay, seconds] => self.check(delay.parse()?, seconds.parse()?)?,
                     ["quit"] => return Ok(()),
                     _ => bail!(
-                        "{line:?} is no command: connect N RATE, burst N RATE, check DELAY SECONDS or quit"
+                        "{line:?} is no command: connect N RATE, burst N RATE, storm N ADDRESS, check DELAY SECONDS or quit"
                     ),
                 },
                 Err(TryRecvError::Disconnected) => return Ok(()),
@@ -143,15 +157,21 @@ impl Bench<'_> {
             self.load.turn(now > 0, Instant::now())?;
         }
         self.settle(deadline)?;
-        let after = self.handshakes();
-        let counts = Counts {
-            begun: after.begun - before.begun,
-            succeeded: after.succeeded - before.succeeded,
-            failed: after.failed - before.failed,
-            retransmits: after.retransmits - before.retransmits,
-        };
+        let counts = self.handshakes().since(before);
         let latencies = self.load.tally().latencies()[before.succeeded..].to_vec();
         self.say(what, counts, began.elapsed(), latencies)
+    }
+
+    /// Has `count` more peers connect at once. Those succeed whose packets are answered.
+    fn storm(&mut self, count: u32, to: Ipv4Addr) -> anyhow::Result<()> {
+        let before = self.handshakes();
+        let times = storm::run(&mut self.load, count, to, self.timeout)?;
+        let counts = Counts {
+            succeeded: times.len(),
+            ..self.handshakes().since(before)
+        };
+        let took = times.last().copied().unwrap_or(self.timeout);
+        self.say("storm", counts, took, times)
     }
 
     /// Waits until no handshake or deletion is in progress.

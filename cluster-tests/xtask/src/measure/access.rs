@@ -4,14 +4,17 @@
 //! forwards a packet, and here also its echo, within the call that writes the packet to the TUN
 //! device.
 
-use super::results::{Results, Target, Turn};
+use super::{
+    results::{Results, Target, Turn},
+    size::standalone,
+};
 use crate::{binaries, project::absolute};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::crowd::Bench;
 use evergate_cluster_tests::lab::{Lab, PROTECTED};
-use evergate_cluster_tests::member::{Member, bench_binary, binary};
+use evergate_cluster_tests::member::{Member, bench_binary};
 use evergate_cluster_tests::pki::{Certificate, Key, Pki};
-use evergate_cluster_tests::{Result, process, secs};
+use evergate_cluster_tests::{Result, secs};
 use evergate_testkit::usage::Usage;
 use std::fmt::Write;
 use std::fs::File;
@@ -57,50 +60,77 @@ pub(super) struct Args {
     binaries: binaries::Both,
 }
 
-/// A member's file. Of the rules, only the last, `echo`, lets the echo requests pass. It is for
-/// each user's third group, whose rules a packet is compared with last.
-fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Result<String> {
-    let chain = certificate.chain.display();
-    let key = certificate.key.display();
-    let mut text = format!(
-        "[member]\nname = 'm1'\nstate_dir = '{{dir}}/state'\nkey_file = '{{dir}}/key'\n\
-         admin_socket = '{{dir}}/admin.sock'\n\
-         [limits]\ncookie_threshold = 0\ncookie_threshold_ip = 0\nblock_threshold = 0\n\
-         [pools.people]\naddrs = '10.128.0.0/16'\n[secrets.key]\nfile = '{key}'\n\
-         [connections.people]\npools = ['people']\nencap = true\naccess_rules = {has_rules}\n\
-         local = {{ auth = 'pubkey', id = 'gw.test', certs = ['{chain}'] }}\n\
-         remote = {{ auth = 'eap-mschapv2', eap_id = '%any' }}\n\
-         children.net.local_ts = ['10.0.0.0/9']\n"
-    );
-    if has_rules && args.route_all {
-        text += "route_all = true\n";
-    }
-    let groups = args.rules / RULES_PER_GROUP;
-    for n in 0..args.users + VISITORS {
-        writeln!(text, "[users.'client-{n}.test']\npassword = '{PASSWORD}'")?;
-        if has_rules {
-            // Few users have the same pair of groups, and so the same rules.
-            let first = n % groups;
-            let second = (n + 1 + n / groups % (groups - 1)) % groups;
-            writeln!(text, "groups = ['g{first}', 'g{second}', 'staff']")?;
+/// The users and rules of a member.
+pub(super) struct People {
+    pub(super) users: u32,
+    /// With 0, the connection has no access rules.
+    pub(super) rules: u32,
+    pub(super) route_all: bool,
+}
+
+impl People {
+    /// The tables of a member's file. Of the rules, only the last, `echo`, lets the echo requests
+    /// pass. It is for each user's third group, whose rules a packet is compared with last.
+    pub(super) fn configuration(&self, certificate: &Certificate) -> Result<String> {
+        let has_rules = self.rules > 0;
+        let chain = certificate.chain.display();
+        let key = certificate.key.display();
+        let mut text = format!(
+            "[limits]\ncookie_threshold = 0\ncookie_threshold_ip = 0\nblock_threshold = 0\n\
+             [pools.people]\naddrs = '10.128.0.0/12'\n[secrets.key]\nfile = '{key}'\n\
+             [connections.people]\npools = ['people']\nencap = true\naccess_rules = {has_rules}\n\
+             local = {{ auth = 'pubkey', id = 'gw.test', certs = ['{chain}'] }}\n\
+             remote = {{ auth = 'eap-mschapv2', eap_id = '%any' }}\n\
+             children.net.local_ts = ['10.0.0.0/9']\n"
+        );
+        if has_rules && self.route_all {
+            text += "route_all = true\n";
         }
-    }
-    if has_rules {
-        for n in 1..args.rules {
-            let group = n % groups;
-            let to = format!("10.20.{}.{}", n / 256, n % 256);
+        let groups = self.rules / RULES_PER_GROUP;
+        for n in 0..self.users {
+            writeln!(text, "[users.'client-{n}.test']\npassword = '{PASSWORD}'")?;
+            if has_rules {
+                // Few users have the same pair of groups, and so the same rules.
+                let first = n % groups;
+                let second = (n + 1 + n / groups % (groups - 1)) % groups;
+                writeln!(text, "groups = ['g{first}', 'g{second}', 'staff']")?;
+            }
+        }
+        if has_rules {
+            for n in 1..self.rules {
+                let group = n % groups;
+                let to = format!("10.20.{}.{}", n / 256, n % 256);
+                writeln!(
+                    text,
+                    "[access.r{n}]\ngroups = ['g{group}']\nto = ['{to}[tcp/443]']"
+                )?;
+            }
+            let host = PROTECTED[0];
             writeln!(
                 text,
-                "[access.r{n}]\ngroups = ['g{group}']\nto = ['{to}[tcp/443]']"
+                "[access.echo]\ngroups = ['staff']\nto = ['{host}[icmp]']"
             )?;
         }
-        let host = PROTECTED[0];
-        writeln!(
-            text,
-            "[access.echo]\ngroups = ['staff']\nto = ['{host}[icmp]']"
-        )?;
+        Ok(text)
     }
-    Ok(text)
+}
+
+/// The command for `evergate-bench` with these options, whose clients are the users of [`People`].
+pub(super) fn bench(lab: &Lab, gateway: &Certificate, options: &str) -> Result<Command> {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "--", "ip", "netns", "exec"]);
+    command.args([lab.namespace("peer1"), bench_binary()?]);
+    command.args(options.split(' '));
+    command.args([
+        "--against",
+        "192.0.2.2",
+        "--vip",
+        "--remote-ts",
+        "10.0.0.0/9",
+    ]);
+    command.args(["--password", PASSWORD]);
+    command.arg("--cacert").arg(&gateway.root);
+    Ok(command)
 }
 
 /// A member in a network of its own, with all users logged in. Fields are in drop order.
@@ -112,26 +142,18 @@ struct Gateway {
 }
 
 impl Gateway {
-    fn start(args: &Args, program: &Path, own: &Certificate, has_rules: bool) -> Result<Self> {
+    fn start(args: &Args, program: &Path, own: &Certificate, rules: u32) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
-        let host = lab.add_peer(1)?;
-        let mut member = Member::with_config(&lab, "gw", &configuration(args, own, has_rules)?)?;
-        let key = member.dir().join("key").display().to_string();
-        process::run(&[&binary()?, "keygen", "--out", &key])?;
+        lab.add_peer(1)?;
+        let people = People {
+            users: args.users + VISITORS,
+            rules,
+            route_all: args.route_all,
+        };
+        let mut member = standalone(&lab, "gw", &people.configuration(own)?)?;
         member.use_program(&program.display().to_string());
         member.start_again(&[])?;
-        let bench = |options: String| {
-            let options = format!(
-                "{options} --against 192.0.2.2 --vip --remote-ts 10.0.0.0/9 --timeout 600 \
-                 --password {PASSWORD}"
-            );
-            let mut command = Command::new("setpriv");
-            command.args(["--pdeathsig", "KILL", "--", "ip", "netns", "exec"]);
-            command.args([lab.namespace(&host), bench_binary()?]);
-            command.args(options.split(' '));
-            command.arg("--cacert").arg(&own.root);
-            anyhow::Ok(command)
-        };
+        let bench = |options: String| bench(&lab, own, &format!("{options} --timeout 600"));
         let count = args.users;
         let interval = args.interval;
         let visitors = bench(format!(
@@ -210,7 +232,7 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     for (prefix, program) in &programs {
         for rules in [0, args.rules] {
             let case = format!("{prefix}{rules} rules");
-            let gateway = Gateway::start(args, program, &certificate, rules > 0);
+            let gateway = Gateway::start(args, program, &certificate, rules);
             gateways.push(gateway.context(case.clone())?);
             cases.push(case);
         }

@@ -14,7 +14,7 @@ mod kills;
 mod leases;
 mod results;
 mod scale;
-mod sites;
+mod size;
 mod splits;
 mod table;
 
@@ -70,8 +70,11 @@ enum Measurement {
     Leases(leases::Args),
     /// The cost of a growing number of peers: setup, memory, disk, liveness checks and bursts
     Scale(scale::Args),
-    /// The cost of a growing number of configured sites: a change, a handshake, memory and start-up
-    Sites(sites::Args),
+    /// The costs of 50,000 sites and 200,000 users beside those of a few, with the targets
+    ///
+    /// All parts together take about two hours. Needs curl, and Debian's charon-systemd and
+    /// strongswan-swanctl.
+    Size(size::Args),
     /// CPU time per packet with many users, with access rules and without
     Access(access::Args),
     /// The time to check many IKE SAs against a changed policy, and the delay of packets meanwhile
@@ -94,7 +97,7 @@ impl Args {
             Measurement::Splits(args) => splits::run(args, results),
             Measurement::Leases(args) => leases::run(args, results),
             Measurement::Scale(args) => scale::run(args, results),
-            Measurement::Sites(args) => sites::run(args, results),
+            Measurement::Size(args) => size::run(args, results),
             Measurement::Access(args) => access::run(args, results),
             Measurement::Judging(args) => judging::run(args, results),
             Measurement::Console(args) => console::run(args, results),
