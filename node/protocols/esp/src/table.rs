@@ -6,22 +6,34 @@
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_crypto::prefetch;
-use evergate_sync::{Mutex, MutexGuard};
+use evergate_sync::Mutex;
 use std::sync::Arc;
 
 /// Buckets of an empty table.
 const FIRST: usize = 64;
 
+/// Former buckets that one change frees. Freeing a bucket checks every reading thread, so freeing
+/// all at once takes seconds with 100,000 items.
+const FREED_AT_ONCE: usize = 64;
+
 /// Items indexed by a hash that the caller computes. One thread at a time changes the table; the
 /// others read.
 pub(crate) struct RcuTable<T> {
     buckets: ArcSwap<Buckets<T>>,
-    /// The number of items. Also serves as the writer lock.
-    count: Mutex<usize>,
+    writer: Mutex<Writer<T>>,
+}
+
+/// What only the thread that changes the table uses.
+struct Writer<T> {
+    /// The number of items.
+    count: usize,
+    /// The rest of the buckets from before the last growth. They are kept here so that no reader
+    /// has to free them.
+    former: Option<Arc<Buckets<T>>>,
 }
 
 /// The buckets. Their number is a power of two.
-type Buckets<T> = Box<[ArcSwapOption<ChainNode<T>>]>;
+type Buckets<T> = Vec<ArcSwapOption<ChainNode<T>>>;
 
 struct ChainNode<T> {
     hash: u32,
@@ -45,7 +57,10 @@ impl<T> Default for RcuTable<T> {
     fn default() -> Self {
         Self {
             buckets: ArcSwap::from_pointee(empty(FIRST)),
-            count: Mutex::new(0),
+            writer: Mutex::new(Writer {
+                count: 0,
+                former: None,
+            }),
         }
     }
 }
@@ -122,41 +137,61 @@ impl<T: Clone> RcuTable<T> {
     /// Inserts an item before the first one in its bucket that satisfies `before`, or else at the
     /// end.
     pub(crate) fn insert_before(&self, hash: u32, item: T, before: impl Fn(&T) -> bool) {
-        let mut count = self.write_lock();
-        if *count >= self.buckets.load().len() {
-            self.grow();
+        let mut writer = self.writer.lock();
+        if writer.count >= self.buckets.load().len() {
+            writer.former = Some(self.grow());
         }
         let (ahead, behind) = self.split(hash, before);
         self.put(hash, &ahead, Some(node(hash, item, behind)));
-        *count += 1;
+        writer.count += 1;
+        self.free_former(&mut writer, None);
     }
 
     /// Replaces the item that satisfies `is` and returns it. Does nothing if there is none.
     pub(crate) fn replace(&self, hash: u32, item: T, is: impl Fn(&T) -> bool) -> Option<T> {
-        let _count = self.write_lock();
+        let mut writer = self.writer.lock();
         let (ahead, found) = self.split(hash, is);
         let found = found?;
         self.put(hash, &ahead, Some(node(hash, item, found.next.clone())));
+        self.free_former(&mut writer, Some(hash));
         Some(found.item.clone())
     }
 
     /// Removes and returns the item that satisfies `is`.
     pub(crate) fn remove(&self, hash: u32, is: impl Fn(&T) -> bool) -> Option<T> {
-        let mut count = self.write_lock();
+        let mut writer = self.writer.lock();
         let (ahead, found) = self.split(hash, is);
         let found = found?;
         self.put(hash, &ahead, found.next.clone());
-        *count -= 1;
+        writer.count -= 1;
+        self.free_former(&mut writer, Some(hash));
         Some(found.item.clone())
     }
 
     /// Returns the number of items.
     pub(crate) fn len(&self) -> usize {
-        *self.write_lock()
+        self.writer.lock().count
     }
 
-    fn write_lock(&self) -> MutexGuard<'_, usize> {
-        self.count.lock()
+    /// Frees some former buckets. That includes the bucket of a `removed` item's hash, because the
+    /// item has keys.
+    fn free_former(&self, writer: &mut Writer<T>, removed: Option<u32>) {
+        let is_done = match writer.former.as_mut().map(Arc::get_mut) {
+            None => return,
+            // A reader still uses the buckets. If they must not be kept, that reader frees them.
+            Some(None) => removed.is_some(),
+            Some(Some(former)) => {
+                let at = removed.map(|hash| index(self.buckets.load().len() / 2, hash));
+                if let Some(bucket) = at.and_then(|at| former.get(at)) {
+                    bucket.store(None);
+                }
+                former.truncate(former.len().saturating_sub(FREED_AT_ONCE));
+                former.is_empty()
+            }
+        };
+        if is_done {
+            writer.former = None;
+        }
     }
 
     /// Splits a chain at the first item that satisfies `is`.
@@ -176,9 +211,9 @@ impl<T: Clone> RcuTable<T> {
         of(&self.buckets.load(), hash).store(chain);
     }
 
-    /// Doubles the buckets. Readers of the old ones still see the table as it was when they
-    /// started.
-    fn grow(&self) {
+    /// Doubles the buckets, and returns the old ones. Their readers still see the table as it was
+    /// when they started.
+    fn grow(&self) -> Arc<Buckets<T>> {
         let old = self.buckets.load();
         // Plain chains, because each change of a shared bucket has to check every reading thread.
         let mut new: Vec<Chain<T>> = vec![None; old.len() * 2];
@@ -196,7 +231,7 @@ impl<T: Clone> RcuTable<T> {
             }
         }
         let new = new.into_iter().map(ArcSwapOption::new).collect();
-        self.buckets.store(Arc::new(new));
+        self.buckets.swap(Arc::new(new))
     }
 }
 

@@ -56,6 +56,27 @@ fn the_order_of_equal_hashes_outlasts_growth() {
 }
 
 #[test]
+fn former_buckets_are_freed_by_later_changes_and_keep_no_removed_item() {
+    let table = RcuTable::default();
+    let items = Vec::from_iter((0..=1024).map(Arc::new));
+    let insert = |item: &Arc<u32>| table.insert_before(**item, Arc::clone(item), |_| true);
+    items[..1024].iter().for_each(insert);
+    // The table grows while it is being read.
+    table.find(0, |_| {
+        insert(&items[1024]);
+        Some(())
+    });
+    assert_eq!(Arc::strong_count(&items[0]), 3, "the reader has freed them");
+    for item in &items[..8] {
+        table.remove(**item, |other| other == item);
+        assert_eq!(Arc::strong_count(item), 1);
+    }
+    assert_eq!(Arc::strong_count(&items[8]), 3, "all were freed at once");
+    items[..8].iter().for_each(insert);
+    assert!(items.iter().all(|item| Arc::strong_count(item) == 2));
+}
+
+#[test]
 fn a_long_chain_takes_no_long_stack() {
     let table = RcuTable::default();
     for n in 0..200_000 {
