@@ -21,12 +21,16 @@ use std::{
     sync::Arc,
 };
 
+/// Purged batches that one call removes from sled, in about 10 ms. Appends wait meanwhile, and the
+/// log of a large state has tens of thousands of batches when it is purged.
+const REMOVED_AT_ONCE: usize = 512;
+
 /// A [`Store`] in a directory.
 struct SledStore {
     dir: PathBuf,
     meta: MetaFile,
     database: Database,
-    /// First and last index of the batches that are in the log.
+    /// First and last index of the batches that are in sled. The first may be purged.
     batches: Vec<(u64, u64)>,
 }
 
@@ -118,6 +122,19 @@ impl SledStore {
         })?;
         Ok(entries)
     }
+
+    /// Removes the next purged batches, if any. Later appends remove the rest.
+    fn remove_purged(&mut self) -> Result<(), StoreError> {
+        let purged = self.meta.get().purged.map(|(_, index)| index);
+        let count = self
+            .batches
+            .partition_point(|(_, last)| Some(*last) <= purged);
+        if count == 0 {
+            return Ok(());
+        }
+        let old = Vec::from_iter(self.batches.drain(..count.min(REMOVED_AT_ONCE)));
+        self.database.remove(&old)
+    }
 }
 
 impl Store for SledStore {
@@ -151,7 +168,7 @@ impl Store for SledStore {
             ..self.meta.get()
         })?;
         self.batches.push((first, next - 1));
-        Ok(())
+        self.remove_purged()
     }
 
     fn read(&self, range: Range<u64>) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
@@ -193,13 +210,30 @@ impl Store for SledStore {
             committed: meta.committed.max(Some(upto)),
             ..meta
         })?;
-        let (old, rest): (Vec<_>, Vec<_>) =
-            self.batches.iter().partition(|(_, last)| *last <= index);
-        self.batches = rest;
-        self.database.remove(&old)
+        self.remove_purged()
     }
 
     fn settle(&mut self) -> Result<(), StoreError> {
         self.meta.settle()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_purge_is_spread_over_appends() {
+        let dir = tempfile::tempdir().unwrap();
+        let end = REMOVED_AT_ONCE as u64 + 10;
+        let mut store = open(dir.path()).unwrap().store;
+        for index in 0..=end {
+            store.append(index, &[vec![1]], None).unwrap();
+        }
+        store.purge((1, end - 1)).unwrap();
+        assert_eq!(store.read(0..end).unwrap().len(), 10);
+        store.append(end + 1, &[vec![2]], None).unwrap();
+        let rest = store.read(0..end + 2).unwrap();
+        assert_eq!(rest, [(end, vec![1]), (end + 1, vec![2])]);
     }
 }
