@@ -148,7 +148,7 @@ pub(crate) struct AddressLeases {
 /// Derived indexes for fast lookups.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct LeaseIndex {
-    by_sa: BTreeMap<SaId, BTreeSet<IpAddr>>,
+    by_sa: BTreeSet<(SaId, IpAddr)>,
     expiries: BTreeSet<(UnixMillis, IpAddr)>,
     /// By a digest of the identity.
     by_identity: BTreeSet<(u64, IpAddr)>,
@@ -344,11 +344,11 @@ impl AddressLeases {
 
     /// Releases all held and pending addresses of an SA.
     pub(crate) fn release_all(&mut self, sa: SaId) {
-        for address in self.index.by_sa.get(&sa).cloned().unwrap_or_default() {
+        for address in Vec::from_iter(self.index.addresses_of(sa)) {
             self.release(sa, address);
         }
         debug_assert!(
-            !self.index.by_sa.contains_key(&sa),
+            self.index.addresses_of(sa).next().is_none(),
             "IKE SA {sa} keeps an address"
         );
     }
@@ -432,16 +432,17 @@ impl AddressLeases {
 
 impl LeaseIndex {
     fn mark(&mut self, sa: SaId, address: IpAddr) {
-        self.by_sa.entry(sa).or_default().insert(address);
+        self.by_sa.insert((sa, address));
     }
 
     fn unmark_sa(&mut self, sa: SaId, address: IpAddr) {
-        if let Some(all) = self.by_sa.get_mut(&sa) {
-            all.remove(&address);
-            if all.is_empty() {
-                self.by_sa.remove(&sa);
-            }
-        }
+        self.by_sa.remove(&(sa, address));
+    }
+
+    /// The held and pending addresses of an SA.
+    fn addresses_of(&self, sa: SaId) -> impl Iterator<Item = IpAddr> {
+        let all = (sa, family(true).0)..=(sa, family(false).1);
+        self.by_sa.range(all).map(|(_, address)| *address)
     }
 }
 

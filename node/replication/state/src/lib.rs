@@ -110,7 +110,7 @@ pub use sessions::{
     AUTHORIZATION_WINDOW, AcceptedLogin, AccountingSession, AuthorizationChange, EndCause,
     SessionKey, SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
-pub use snapshot::SnapshotError;
+pub use snapshot::{SnapshotError, SnapshotSource};
 pub use staging::{PolicyPart, PolicyProposal};
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
 pub use topics::Topic;

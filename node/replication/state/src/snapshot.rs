@@ -29,36 +29,51 @@ pub enum SnapshotError {
     Damaged(&'static str),
 }
 
-impl State {
-    /// The whole state. Equal states give equal bytes.
+/// A copy of the part of a state that a snapshot holds. It shares the records and the policy with
+/// the state, and lacks the indexes of SAs.
+#[derive(Default)]
+pub struct SnapshotSource(Body);
+
+impl SnapshotSource {
+    /// The snapshot. Equal states give equal bytes.
     ///
     /// # Panics
     /// Never: all that the state holds can be encoded.
-    pub fn to_snapshot(&self) -> Vec<u8> {
+    pub fn encode(self) -> Vec<u8> {
+        let Self(mut body) = self;
         let mut out = MAGIC.to_vec();
-        out.extend(self.body.format_version.0.to_be_bytes());
-        let body = &self.body;
-        let written = match self.body.format_version >= FormatVersion::SECOND {
-            true => postcard::to_extend(
-                &(
-                    &Body {
-                        revisions: body.revisions.inherited(),
-                        ..body.clone()
-                    },
-                    &body.moves,
-                    &body.console,
-                    &body.people,
-                    &body.host_keys,
-                    &body.former_owners,
-                    &body.pki,
-                    &body.last_backup,
-                    &body.revisions.history(),
-                ),
-                out,
-            ),
-            false => postcard::to_extend(&self.body, out),
+        out.extend(body.format_version.0.to_be_bytes());
+        let written = if body.format_version >= FormatVersion::SECOND {
+            let inherited = body.revisions.inherited();
+            let revisions = std::mem::replace(&mut body.revisions, inherited);
+            let parts = (
+                &body,
+                &body.moves,
+                &body.console,
+                &body.people,
+                &body.host_keys,
+                &body.former_owners,
+                &body.pki,
+                &body.last_backup,
+                &revisions.history(),
+            );
+            postcard::to_extend(&parts, out)
+        } else {
+            postcard::to_extend(&body, out)
         };
         written.expect("plain values into memory")
+    }
+}
+
+impl State {
+    /// Copies what a snapshot needs, so that it can be encoded while the state changes.
+    pub fn snapshot_source(&self) -> SnapshotSource {
+        SnapshotSource(self.body.clone())
+    }
+
+    /// The whole state, [encoded](SnapshotSource::encode).
+    pub fn to_snapshot(&self) -> Vec<u8> {
+        self.snapshot_source().encode()
     }
 
     /// The state that a snapshot holds.

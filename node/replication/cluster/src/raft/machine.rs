@@ -13,7 +13,9 @@ use super::{
 use crate::{context::ReplicaContext, entry, plaintext::Plaintext};
 use bytes::Bytes;
 use evergate_catalog::log;
-use evergate_state::{Entry, FormatVersion, KeyId, Outcome, SnapshotError, State, Topic};
+use evergate_state::{
+    Entry, FormatVersion, KeyId, Outcome, SnapshotError, SnapshotSource, State, Topic,
+};
 use evergate_store as store;
 use evergate_store::{
     StoreError,
@@ -149,13 +151,17 @@ impl SnapshotManager {
         })
     }
 
-    fn seal(&self, head: &SnapshotHeader, state: &State) -> io::Result<(SnapshotMeta, Bytes)> {
+    fn seal(
+        &self,
+        head: &SnapshotHeader,
+        state: SnapshotSource,
+    ) -> io::Result<(SnapshotMeta, Bytes)> {
         let meta = SnapshotMeta {
             last_log_id: head.applied,
             last_membership: head.membership.clone(),
         };
         let first = postcard::to_stdvec(&(FORMAT, head)).map_err(io::Error::other)?;
-        let plain = Plaintext(state.to_snapshot());
+        let plain = Plaintext(state.encode());
         let blob = self
             .lock()
             .sealer
@@ -294,7 +300,7 @@ impl StateMachine {
             membership,
             proposers: BTreeMap::new(),
         };
-        let (_, sealed) = self.snapshots.seal(&head, state)?;
+        let (_, sealed) = self.snapshots.seal(&head, state.snapshot_source())?;
         Ok(sealed)
     }
 
@@ -524,8 +530,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         self.bytes = 0;
-        // Shallow: records are shared.
-        let state = long_work::run(true, || self.shared.state.read().clone());
+        let state = long_work::run(true, || self.shared.state.read().snapshot_source());
         let kept = || self.snapshots.lock().meta.clone().unwrap_or_default();
         StateSnapshotBuilder {
             kept: self.snapshots.is_keyless.then(kept),
@@ -584,7 +589,7 @@ pub struct StateSnapshotBuilder {
     /// On an arbiter, the snapshot that a leader has sent, which takes the place of a new one.
     kept: Option<SnapshotMeta>,
     head: SnapshotHeader,
-    state: State,
+    state: SnapshotSource,
     snapshots: Arc<SnapshotManager>,
 }
 
@@ -601,7 +606,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
         let state = std::mem::take(&mut self.state);
         let snapshots = Arc::clone(&self.snapshots);
         blocking(move || {
-            let (meta, snapshot) = snapshots.seal(&head, &state)?;
+            let (meta, snapshot) = snapshots.seal(&head, state)?;
             snapshots
                 .write(&meta, &snapshot)
                 .map_err(io::Error::other)?;

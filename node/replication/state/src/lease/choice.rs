@@ -33,8 +33,8 @@ impl AddressLeases {
     /// The address of `wanted`'s family for an SA: the address that the SA has, the peer's fixed
     /// address, or an address from its pools.
     pub(super) fn choose(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
-        let has = self.index.by_sa.get(&request.sa).into_iter().flatten();
-        let has = has.copied().find(|a| a.is_ipv4() == wanted.is_ipv4());
+        let mut has = self.index.addresses_of(request.sa);
+        let has = has.find(|a| a.is_ipv4() == wanted.is_ipv4());
         has.or_else(|| self.own_address(request, wanted))
             .or_else(|| self.familiar_address(request, wanted))
             .or_else(|| {
