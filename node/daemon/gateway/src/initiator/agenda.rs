@@ -6,6 +6,7 @@ use evergate_model::SaId;
 use evergate_state::State;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
     time::Instant,
 };
 
@@ -48,7 +49,7 @@ pub(super) struct Agenda {
     /// The cursor of the state's journal of IKE SAs.
     cursor: Option<u64>,
     /// The connections of the IKE SAs that were seen. The state does not know that of a removed SA.
-    watched: HashMap<SaId, String>,
+    watched: HashMap<SaId, Arc<str>>,
 }
 
 impl Default for Agenda {
@@ -83,8 +84,10 @@ impl Agenda {
 
     /// Notes the IKE SAs of a connection, so that their removal puts it on the agenda.
     pub(super) fn watch(&mut self, connection: &str, sas: impl Iterator<Item = SaId>) {
-        self.watched
-            .extend(sas.map(|sa| (sa, connection.to_owned())));
+        let name = Arc::<str>::from(connection);
+        for sa in sas {
+            self.watched.entry(sa).or_insert_with(|| Arc::clone(&name));
+        }
     }
 
     /// Adds the connections with intents whose IKE SAs have changed since the last call, or are
@@ -108,7 +111,8 @@ impl Agenda {
                 .is_some_and(|((first, _), _)| first == *name)
         };
         for sa in sas.chain(others) {
-            self.changed.extend(self.watched.remove(&sa));
+            let former = self.watched.remove(&sa);
+            self.changed.extend(former.as_deref().map(str::to_owned));
             let present = state.sa(sa).map(|record| &record.connection);
             self.changed.extend(present.filter(has_intents).cloned());
         }
