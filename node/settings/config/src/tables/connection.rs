@@ -481,14 +481,22 @@ impl Validator<'_> {
     /// A connection's pools must exist, each once.
     fn check_pools(&mut self, names: &[Spanned<String>], pools: &[Pool]) {
         let mut seen = BTreeSet::new();
+        // A document without pools keeps those of the policy in force.
+        let pools = match (self.has_pools, self.present) {
+            (false, Some(present)) => Some(&present.pools[..]),
+            (false, None) if !self.is_of_member => None,
+            _ => Some(pools),
+        };
         for given in names {
             let name = given.get_ref();
-            if !self.has_pools && !self.is_of_member {
+            let Some(pools) = pools else {
                 let what = format!(
                     "the file has no [pools], so pool {name:?} must be in the policy already"
                 );
                 self.problem(given.span(), Severity::Warning, what);
-            } else if !pools.iter().any(|pool| pool.name == *name) {
+                continue;
+            };
+            if !pools.iter().any(|pool| pool.name == *name) {
                 let what = format!("there is no pool {name:?}, expected {}", known(pools));
                 self.error(given.span(), what);
             } else if !seen.insert(name) {

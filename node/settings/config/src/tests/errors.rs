@@ -407,3 +407,19 @@ fn all_values_that_do_not_fit_the_schema_are_reported_at_once() {
     let lines: Vec<usize> = problems.iter().map(|p| p.line).collect();
     assert_eq!(lines, [2, 3, 3, 5], "{problems:?}");
 }
+
+#[test]
+fn a_pool_that_neither_the_document_nor_the_policy_has_is_named_with_its_line() {
+    let here = Path::new("");
+    let present = parse("[pools.p]\naddrs='10.0.0.0/8'", here).unwrap();
+    let sent = |pool: &str| {
+        let sources = format!("[connections.c]\npools=['{pool}']").into();
+        parse_sent(&sources, here, &NamedFiles::new(), &present.policy)
+    };
+    let warnings = sent("p").unwrap().warnings;
+    assert!(warnings.iter().all(|w| !w.message.contains("pool")));
+    assert_eq!(
+        sent("q").unwrap_err()[0].to_string(),
+        "2:8: error: there is no pool \"q\", expected one of \"p\""
+    );
+}
