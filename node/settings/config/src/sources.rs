@@ -50,7 +50,7 @@ impl Sources {
     /// lines and columns. A file is read once, however often it is named.
     ///
     /// # Errors
-    /// If a file cannot be read, is not TOML, or has a wrong `include`.
+    /// If a file cannot be read, or has an `include` that is wrong or cannot be parsed.
     pub fn read(path: &Path) -> Result<Self, ConfigLoadError> {
         Self::read_listing(path).map(|(sources, _)| sources)
     }
@@ -143,6 +143,10 @@ impl SourceReader<'_> {
 
     /// Reads the files that a text includes, and returns the text without its `include`.
     fn follow(&mut self, name: Option<&str>, text: &str, depth: usize) -> Result<String, Problem> {
+        // A large file is not parsed twice without need. Only an escape could hide the key.
+        if !text.contains(INCLUDE) && !text.contains('\\') {
+            return Ok(text.to_owned());
+        }
         let source = Source::new(name, text, 0);
         let wrong = |at: usize, what: String| source.place(at).problem(Severity::Error, what);
         let table = source.parse()?;
