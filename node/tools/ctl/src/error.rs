@@ -16,6 +16,10 @@ pub(super) enum CtlError {
     #[error("no answer within {seconds} s; the operation continues")]
     TimedOut { seconds: u64 },
     #[error(
+        "the connection to the member broke before its answer ({0}). If the command changes something, it may or may not have done so; for the policy, `ctl config history` tells which"
+    )]
+    Disconnected(String),
+    #[error(
         "whether traffic is passing is unknown: the member has not answered within {seconds} s. Its process may hang; ask another member, or restart this one"
     )]
     Undiagnosed { seconds: u64 },

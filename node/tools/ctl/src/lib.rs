@@ -550,6 +550,10 @@ fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
         Code::Cancelled => CtlError::TimedOut {
             seconds: arguments.timeout,
         },
+        // A status that the member has sent has no source.
+        _ if std::error::Error::source(status).is_some() => {
+            CtlError::Disconnected(status.message().to_owned())
+        }
         _ => CtlError::Refused(status.message().to_owned()),
     }
 }
@@ -577,6 +581,16 @@ mod tests {
         assert_eq!(rekey("10000000"), Some(10_000_000));
         assert_eq!(rekey("0x100000000"), None);
         assert_eq!(rekey("c0ffee"), None);
+    }
+
+    #[test]
+    fn a_broken_connection_is_not_reported_as_a_refusal() {
+        let arguments = Line::parse_from(["ctl", "status"]).arguments;
+        let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        let error = error_message(&arguments, &Status::from_error(broken.into()));
+        assert!(matches!(error, CtlError::Disconnected(_)), "{error}");
+        let error = error_message(&arguments, &Status::unavailable("no leader"));
+        assert!(matches!(error, CtlError::Refused(_)), "{error}");
     }
 
     #[test]
