@@ -6,6 +6,7 @@ mod arbiter;
 mod check;
 mod cleanup;
 mod fencer;
+mod heap;
 mod log_events;
 mod member;
 mod recovery;

@@ -92,7 +92,7 @@ async fn until_stopped(
     };
     // The file's policy may be large, and is not needed any more.
     drop(config);
-    crate::run::return_free_memory();
+    crate::heap::return_free_memory();
     let name = tokio::select! {
         name = &mut stop => name,
         never = status::report_member(&running) => match never {},

@@ -1,7 +1,7 @@
 //! `evergate run`.
 
 use crate::{
-    fencer,
+    fencer, heap,
     member::{Observers, until_signal},
 };
 use anyhow::Context;
@@ -48,38 +48,6 @@ fn special_status(error: &anyhow::Error) -> Option<u8> {
         .then_some(UnusableFile::STATUS)
 }
 
-/// Tunes glibc's allocator. Log and snapshot buffers are mapped from the system and returned to it;
-/// by default glibc keeps them among long-lived allocations after the first few of a size, which
-/// costs a tenth of the memory with 10,000 IKE SAs. Threads share one arena per CPU instead of
-/// eight, so one can reuse what another frees, which saves a twentieth. With `realtime`, each
-/// thread has its own instead: one that keeps leases must not wait for an ordinary one.
-fn tune_allocator(realtime: bool) {
-    #[cfg(target_env = "gnu")]
-    {
-        const LARGE: libc::c_int = 128 << 10;
-        let processors = std::thread::available_parallelism().map_or(2, usize::from);
-        let arenas = if realtime { 1 << 16 } else { processors.max(2) };
-        let arenas = libc::c_int::try_from(arenas).unwrap_or(libc::c_int::MAX);
-        // SAFETY: the calls only set allocator parameters and touch no existing memory.
-        #[allow(unsafe_code)]
-        unsafe {
-            libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE);
-            libc::mallopt(libc::M_ARENA_MAX, arenas);
-        }
-    }
-}
-
-/// Returns free memory to the system. Parsing a large file takes several times the memory of its
-/// policy. Other threads that allocate wait meanwhile, so this is done only during the start.
-pub(crate) fn return_free_memory() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: the call touches only memory that is free.
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}
-
 /// Reads the configuration, and checks the files that it names.
 fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
     let mut config = evergate_config::load(&arguments.config)?;
@@ -100,9 +68,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     service_manager::connect().context("NOTIFY_SOCKET")?;
     let parent = arguments.supervised.then(fencer::supervised).transpose()?;
-    let config = configuration(arguments).map_err(UnusableFile)?;
-    return_free_memory();
-    tune_allocator(config.realtime() != evergate_config::RealtimeSetting::Off);
+    let config = heap::compactly(|| configuration(arguments)).map_err(UnusableFile)?;
+    heap::limit_arenas(config.realtime() != evergate_config::RealtimeSetting::Off);
     if config.is_arbiter() {
         return arbiter(arguments, &config);
     }
