@@ -176,7 +176,7 @@ async fn start_all(
         telemetry.observe(&running, &monitor, logging::dropped_lines)?;
     }
     let host_environment = HostEnvironment {
-        file: config.file.clone(),
+        file: evergate_admin::OwnFile::of(config),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
         masquerade: config.dataplane.masquerade,

@@ -1,16 +1,16 @@
 //! The parts of the process and of its host that the API reads or changes.
 
-use crate::host;
+use crate::{OwnFile, host};
 use evergate_ike::policy::Policy;
 use evergate_member::privileges::Privileges;
 use evergate_monitor::Monitor;
 use evergate_process::logging::LogFilter;
-use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// The environment of a member that runs on a real machine.
 pub struct HostEnvironment {
     /// The member's configuration file.
-    pub file: Option<PathBuf>,
+    pub file: Option<OwnFile>,
     /// The tunnel device.
     pub tun: String,
     /// The table of protected routes; also the priority of the rule that selects it.

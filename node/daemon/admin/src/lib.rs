@@ -30,6 +30,7 @@ mod losses;
 mod members;
 mod observed;
 mod operations;
+mod own_file;
 mod peer_settings;
 mod pki;
 mod pools;
@@ -49,6 +50,7 @@ mod upgrade;
 
 pub use environment::HostEnvironment;
 pub use evergate_api::AdminError;
+pub use own_file::OwnFile;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};
 

@@ -81,7 +81,7 @@ impl Reloader {
 
 /// The member's configuration file as it is now, if it is valid.
 async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
-    let path = here?.file.clone()?;
+    let path = here?.file.as_ref()?.path.clone();
     let loaded = evergate_api::blocking(move || evergate_config::load(&path)).await;
     loaded.ok()?.ok()
 }
@@ -89,7 +89,7 @@ async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
 /// Keeps the next start of a standalone member from undoing a change that an operator has just
 /// made, by a file that was edited before it.
 pub(crate) async fn outdate_file(node: &RunningMember, here: Option<&HostEnvironment>) {
-    let file = here.and_then(|here| here.file.as_deref());
+    let file = here.and_then(|here| Some(here.file.as_ref()?.path.as_path()));
     let is_noted = |file| policy_file::is_noted_as_it_is(file, &node.state_dir);
     if !node.policy().gateways.is_empty() || file.is_none_or(is_noted) {
         return;

@@ -32,7 +32,7 @@ use crate::{
     validator::Validator,
 };
 use evergate_ike::policy::{AccessPolicy, Policy, groups_in};
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use toml::{Spanned, toml};
 
 table! {
@@ -151,6 +151,8 @@ pub struct Config {
     pub limits: LimitsTable,
     /// Metrics and traces.
     pub telemetry: TelemetryTable,
+    /// The settings that all members should agree in, as TOML by keys such as `dataplane.mtu`.
+    pub inherited: BTreeMap<String, String>,
     /// The replicated policy.
     pub policy: Policy,
     /// The policy tables present in the file.
@@ -263,10 +265,8 @@ impl Validator<'_> {
         if self.has_errors() {
             return Err(self.problems);
         }
-        let places = self
-            .names
-            .into_iter()
-            .map(|(table, at)| (table, self.map.place(at)));
+        let names = self.names.into_iter();
+        let places = names.map(|(table, at)| (table, self.map.place(at)));
         Ok(Config {
             file: None,
             stamps: crate::FileStamps::default(),
@@ -277,6 +277,7 @@ impl Validator<'_> {
             dataplane: file.dataplane.map(Spanned::into_inner).unwrap_or_default(),
             limits: file.limits,
             telemetry: file.telemetry.map(Spanned::into_inner).unwrap_or_default(),
+            inherited: BTreeMap::new(),
             policy,
             present_tables,
             warnings: self.problems,

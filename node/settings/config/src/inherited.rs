@@ -1,6 +1,12 @@
 //! The settings of a member's file that a new member gets (invariant 17).
 
-use toml::{Table, Value};
+use crate::schema::unplaced;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use toml::{
+    Table, Value,
+    de::{DeTable, Deserializer},
+};
 
 /// The keys that say how the cluster behaves, and name no file, device or address of one host. No
 /// key stands for the whole table.
@@ -99,6 +105,18 @@ impl InheritedSettings {
             .filter(|key| !is_for_arbiter && file.contains_key(*key));
         settings.left_out.extend(whole.map(str::to_owned));
         settings
+    }
+
+    /// The [values](Self::values) of a parsed document.
+    pub(crate) fn values_in(document: &DeTable<'_>) -> BTreeMap<String, String> {
+        let tables = INHERITED
+            .iter()
+            .filter_map(|(name, _)| document.get_key_value(*name));
+        let tables = tables
+            .map(|(name, table)| (name.clone(), table.clone()))
+            .collect();
+        let file = Table::deserialize(Deserializer::from(unplaced::<DeTable<'_>>(tables)));
+        Self::of(file.unwrap_or_default(), false).values().collect()
     }
 
     /// The inherited values in TOML, by keys such as `dataplane.mtu`.

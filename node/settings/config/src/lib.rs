@@ -235,6 +235,7 @@ fn parse_from(
     let mut problems = templates::resolve(&mut table, &map).map_err(|problem| vec![problem])?;
     empty_lists::check(&table, &map).map_err(|problem| vec![problem])?;
     let present_tables = PresentTables::matching(|key| table.contains_key(key));
+    let inherited = inherited::InheritedSettings::values_in(&table);
     let mut reader = Reader::default();
     let file = ConfigFile::read(&unplaced(DeValue::Table(table)), &mut reader);
     let faults = reader.faults.iter();
@@ -261,5 +262,9 @@ fn parse_from(
         problems,
         names: Vec::new(),
     };
-    validator.document(file, present_tables)
+    let config = validator.document(file, present_tables)?;
+    Ok(Config {
+        inherited,
+        ..config
+    })
 }

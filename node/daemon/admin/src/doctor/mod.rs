@@ -25,7 +25,7 @@ use crate::{
 };
 use evergate_api::AdminError;
 use evergate_cluster::raft::MemberStatus;
-use evergate_config::{inherited::InheritedSettings, review};
+use evergate_config::review;
 use evergate_gateway::clock::calendar;
 use evergate_member::{
     cluster::MemberContext,
@@ -74,21 +74,29 @@ pub(crate) struct Doctor {
     pub(crate) history: crate::history::History,
 }
 
-/// The settings that a new member would get from this member's file.
-async fn shared_settings(doctor: &Doctor) -> Option<SharedSettings> {
-    let file = tokio::fs::read(doctor.environment.as_ref()?.file.as_ref()?)
-        .await
-        .ok()?;
-    let settings = InheritedSettings::of(toml::from_slice(&file).ok()?, false);
-    Some(SharedSettings {
-        values: settings.values().collect(),
-    })
+/// The findings about the member's file, and the settings that a new member would get from it.
+async fn of_file(
+    node: &Arc<RunningMember>,
+    doctor: &Doctor,
+) -> (Vec<Finding>, Option<SharedSettings>) {
+    let Some(file) = doctor.environment.as_ref().and_then(|e| e.file.as_ref()) else {
+        return (Vec::new(), None);
+    };
+    let reading = file.reading().await;
+    let settings = reading.iter().flatten().next().map(|file| SharedSettings {
+        values: file.config.inherited.clone().into_iter().collect(),
+    });
+    let node = Arc::clone(node);
+    let check = move || next_start::findings(&node, reading.as_ref());
+    let found = Task::contained("start-checks").spawn_blocking(check).await;
+    (found.unwrap_or_default(), settings)
 }
 
 /// Runs this member's self-checks.
 pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Examination {
-    let findings = own::findings(node, doctor).await;
-    let shared_settings = shared_settings(doctor).await;
+    let (mut findings, (of_start, shared_settings)) =
+        tokio::join!(own::findings(node, doctor), of_file(node, doctor));
+    findings.extend(of_start);
     let cluster = node.replica.cluster();
     let leader = cluster.leader().borrow().clone();
     let (lease, remaining) = node.coordinator.headroom(&node.gateways);
@@ -142,14 +150,13 @@ pub(crate) async fn diagnose(
         .filter(|m| !m.is_arbiter())
         .filter(|m| !is_detached || m.name == node.name);
     let asked = reachable.map(|member| async {
-        let before = unix_ms(node);
         let report = if member.name == node.name {
             Ok(examine(node, doctor).await)
         } else {
             ask(node, member).await
         };
-        // Compare the other member's clock with the midpoint between request and reply.
-        let here = before.midpoint(unix_ms(node));
+        // A member reads its clock at the end of its examination, however long that takes.
+        let here = unix_ms(node);
         (
             member.name.clone(),
             MemberReport {

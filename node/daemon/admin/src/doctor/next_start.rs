@@ -1,9 +1,13 @@
 //! Whether a member's next start would succeed. The member checks that itself, so with the rights
 //! of the service's user.
 
-use crate::{check::check_start_files, subject::Subject};
+use crate::{
+    check::check_start_files,
+    own_file::{Reading, ValidFile},
+    subject::Subject,
+};
 use anyhow::bail;
-use evergate_config::{Config, MemberTable, changes};
+use evergate_config::{MemberTable, changes};
 use evergate_member::{policy_file, running::RunningMember};
 use evergate_proto::admin::{Finding, Severity};
 use evergate_store::KeyRing;
@@ -20,29 +24,31 @@ use std::{
 const STATE: [&str; 4] = ["meta", "log", "snapshots", "policy-of-file"];
 
 /// Reports what would keep a start from succeeding, and changes of the file that are not in force.
-pub(super) fn findings(node: &RunningMember, path: &Path) -> Vec<Finding> {
+/// `file` is `None` while the file is being read.
+pub(super) fn findings(node: &RunningMember, file: Option<&Reading>) -> Vec<Finding> {
     let fails = |why: &str| {
         let text = format!("a restart would fail: {why}");
         Subject::File.finding(Severity::Error, text)
     };
-    let config = match evergate_config::load(path) {
-        Ok(config) => config,
-        Err(error) => {
-            let error = error.to_string();
-            let first = error.lines().find(|line| line.contains("error"));
-            return vec![fails(first.unwrap_or(&error))];
+    let file = match file {
+        Some(Ok(file)) => file,
+        Some(Err(error)) => return vec![fails(error)],
+        None => {
+            let text = "whether a restart would succeed is not known yet: the member's configuration file is still being read; ask again";
+            return vec![Subject::File.finding(Severity::Warning, text.to_owned())];
         }
     };
+    let config = &file.config;
     let Some(member) = &config.member else {
         return vec![fails("the configuration file has no [member] table")];
     };
-    let files = check_start_files(&config).and_then(|()| check_needed_keys(node, member));
+    let files = check_start_files(config).and_then(|()| check_needed_keys(node, member));
     let program = env::current_exe()
         .ok()
         .and_then(|path| check_program(&path).err());
     let errors = [files.err(), check_state(&member.state_dir).err(), program];
     let errors = errors.into_iter().flatten();
-    let changed = unapplied(node, &config, member);
+    let changed = unapplied(node, file, member);
     let changed = changed.map(|text| Subject::File.finding(Severity::Warning, text));
     errors
         .map(|e| fails(&format!("{e:#}")))
@@ -98,8 +104,10 @@ fn check_state(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Describes the changes of the file's policy that are not in force.
-fn unapplied(node: &RunningMember, config: &Config, member: &MemberTable) -> Option<String> {
-    if !policy_file::has_changed(config, member) {
+fn unapplied(node: &RunningMember, file: &ValidFile, member: &MemberTable) -> Option<String> {
+    let config = &file.config;
+    let is_noted = |path| policy_file::is_noted_as_it_is(path, &member.state_dir);
+    if !file.has_changed || config.file.as_deref().is_some_and(is_noted) {
         return None;
     }
     let changes = policy_file::differences(&node.replica, config, member);

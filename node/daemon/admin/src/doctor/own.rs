@@ -483,9 +483,6 @@ fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Findin
     host.heed_priority(host_environment.route_table);
     let mut found = host::evaluate(&host, policy, tun);
     found.extend(confinement(&host_environment.privileges, policy));
-    if let Some(path) = &host_environment.file {
-        found.extend(super::next_start::findings(node, path));
-    }
     found
 }
 

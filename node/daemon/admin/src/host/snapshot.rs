@@ -119,14 +119,15 @@ pub(crate) fn peers(
             remotes.push(ANYBODY);
         }
         for peer in remotes.into_iter().filter(IpAddr::is_ipv4) {
-            let local = local.map(IpNet::addr).or_else(|| source(peer));
-            pairs.extend(local.map(|local| (local, peer)));
+            pairs.insert((local.map(IpNet::addr), peer));
         }
         if pairs.len() >= SAMPLES {
             break;
         }
     }
-    pairs
+    let resolved =
+        |(local, peer): (Option<IpAddr>, _)| Some((local.or_else(|| source(peer))?, peer));
+    pairs.into_iter().filter_map(resolved).collect()
 }
 
 /// An address that a host of this network may have.
