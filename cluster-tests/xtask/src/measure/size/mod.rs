@@ -96,13 +96,16 @@ fn until_serving(member: &Member) -> Result<()> {
     })
 }
 
-/// Waits until processes have done the work that they began, and returns their usage so far.
+/// Waits until processes have done the work that they began, and returns their usage so far. With
+/// many SAs a member is never idle, so the wait ends after 10 s.
 fn settle(pids: &[u32]) -> Result<Usage> {
     let mut usage = Usage::of(pids)?;
-    until(secs(600), "the members are idle", || {
+    for _ in 0..20 {
         sleep(secs(1) / 2);
         let before = std::mem::replace(&mut usage, Usage::of(pids)?);
-        Ok(usage.cpu - before.cpu < secs(1) / 10)
-    })?;
+        if usage.cpu - before.cpu < secs(1) / 10 {
+            break;
+        }
+    }
     Ok(usage)
 }

@@ -23,8 +23,8 @@ const FEW: u32 = 10;
 const SOME: u32 = 200;
 /// About as many sites as an earlier binary takes.
 const EARLIER_LIMIT: u32 = 1500;
-/// Changes in a round.
-const CHANGES: u32 = 20;
+/// Changes in a round. An earlier binary, which takes up to a second for each, gets a tenth.
+const CHANGES: u32 = 200;
 /// Runs of the load in a round, each with up to 100 sites.
 const LOADS: u32 = 20;
 
@@ -178,7 +178,8 @@ fn member(program: Option<&Path>, size: u32, turn: &mut Turn<'_>) -> Result<()> 
     // The last sites connect, since a search in order would find those last.
     handshakes(&mut crowd, size - size.min(SOME) / 2..size, turn)?;
     connect(&crowd, size / 2..size, &["--keep"])?;
-    changes(&mut crowd, size, turn)?;
+    let count = program.map_or(CHANGES, |_| CHANGES / 10);
+    changes(&mut crowd, size, count, turn)?;
     tools(&crowd, turn)?;
     crowd.lab.passed();
     Ok(())
@@ -218,12 +219,17 @@ fn handshakes(crowd: &mut Crowd, sites: Range<u32>, turn: &mut Turn<'_>) -> Resu
 
 /// Changes a site with a fixed address, and one with a tunnel, in turn. What the member uses in the
 /// same time without a change, such as for watching its tunnels, is subtracted.
-fn changes(crowd: &mut Crowd, size: u32, turn: &mut Turn<'_>) -> Result<()> {
+fn changes(crowd: &mut Crowd, size: u32, count: u32, turn: &mut Turn<'_>) -> Result<()> {
     let pids = [crowd.pid(0)?];
     let before = (settle(&pids)?.cpu, written(pids[0])?, Instant::now());
-    for n in 1..=CHANGES {
+    for n in 1..=count {
         let site = format!("site{}", n % 2 * (size - 1));
-        crowd.members[0].ctl(&["set", "connection", &site, &format!("dpd_delay={n}h")])?;
+        crowd.members[0].ctl(&[
+            "set",
+            "connection",
+            &site,
+            &format!("dpd_delay={}m", 60 + n),
+        ])?;
     }
     let after = (settle(&pids)?.cpu, written(pids[0])?, before.2.elapsed());
     let rest = after.2.max(secs(10));
@@ -231,8 +237,8 @@ fn changes(crowd: &mut Crowd, size: u32, turn: &mut Turn<'_>) -> Result<()> {
     let idle = (Usage::of(&pids)?.cpu - after.0).div_duration_f64(rest);
     turn.add("idle, CPU ms a second", idle * 1000.0)?;
     let used = ms(after.0 - before.0) - idle * ms(after.2);
-    turn.add(CHANGE_CPU, used / f64::from(CHANGES))?;
-    turn.add(CHANGE_BYTES, (after.1 - before.1) / f64::from(CHANGES))
+    turn.add(CHANGE_CPU, used / f64::from(count))?;
+    turn.add(CHANGE_BYTES, (after.1 - before.1) / f64::from(count))
 }
 
 /// The bytes that a process has passed to write calls (proc_pid_io(5)).
