@@ -419,7 +419,7 @@ fn a_pool_that_neither_the_document_nor_the_policy_has_is_named_with_its_line() 
     let warnings = sent("p").unwrap().warnings;
     assert!(warnings.iter().all(|w| !w.message.contains("pool")));
     assert_eq!(
-        sent("q").unwrap_err()[0].to_string(),
+        sent("q").unwrap_err().last().unwrap().to_string(),
         "2:8: error: there is no pool \"q\", expected one of \"p\""
     );
 }
