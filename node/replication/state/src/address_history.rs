@@ -5,7 +5,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::{
-    policy::{local_user, name_of},
+    policy::{ChunkedMap, local_user, name_of},
     record::{AnyPhase, Record},
 };
 use evergate_model::{GatewayId, UnixMillis};
@@ -54,7 +54,7 @@ type Ended = (UnixMillis, u64);
 /// The holdings, numbered in the order of their beginnings.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressHistory {
-    holdings: BTreeMap<u64, Holding>,
+    holdings: ChunkedMap<u64, Holding>,
     next: u64,
     open: BTreeMap<IpAddr, u64>,
     ended: BTreeSet<Ended>,

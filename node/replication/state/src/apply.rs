@@ -571,8 +571,7 @@ impl State {
             if let Some(esn) = used.esn {
                 self.body
                     .reservations
-                    .entry(spi)
-                    .or_insert_with(|| Reservation::new(gateway, epoch, esn));
+                    .get_or_insert_with(spi, || Reservation::new(gateway, epoch, esn));
             }
         }
     }
@@ -663,7 +662,7 @@ impl State {
         for &(spi, edge) in edges {
             let reservation = self.body.reservations.get(&spi);
             if reservation.is_some_and(|r| r.gateway() == gateway) {
-                let known = self.body.replay_edges.entry(spi).or_insert(0);
+                let known = self.body.replay_edges.get_or_insert_with(spi, || 0);
                 *known = edge.max(*known);
             }
         }

@@ -14,7 +14,7 @@ use crate::{
 };
 use evergate_ike::{
     identity::Identity,
-    policy::{AddressTerms, DhcpLease, Pool},
+    policy::{AddressTerms, ChunkedMap, DhcpLease, Pool},
     record::SavedSession,
 };
 use evergate_model::{SaId, UnixMillis};
@@ -133,12 +133,12 @@ pub(crate) struct LeaseRequest<'a> {
 /// All leases.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressLeases {
-    by_address: BTreeMap<IpAddr, AddressLease>,
+    by_address: ChunkedMap<IpAddr, AddressLease>,
     vacancies: Vacancies,
     /// The SAs that must pass a liveness check, each with the time until which a new SA waits.
     contested: BTreeMap<SaId, UnixMillis>,
     /// The DHCP leases of the leased addresses that come from DHCP servers.
-    dhcp: BTreeMap<IpAddr, DhcpLease>,
+    dhcp: ChunkedMap<IpAddr, DhcpLease>,
     #[serde(skip)]
     index: LeaseIndex,
     #[serde(skip)]
@@ -303,7 +303,7 @@ impl AddressLeases {
         identity: &Identity,
         device: DeviceId,
     ) -> &mut AddressLease {
-        self.by_address.entry(address).or_insert_with(|| {
+        self.by_address.get_or_insert_with(address, || {
             self.vacancies.occupy(address);
             self.occupancy.count(address, 1);
             self.index.by_identity.insert((digest(identity), address));
@@ -355,7 +355,7 @@ impl AddressLeases {
 
     /// Releases all addresses, but remembers each identity's last ones.
     pub(crate) fn vacate(&mut self) {
-        while let Some(&address) = self.by_address.keys().next() {
+        for address in Vec::from_iter(self.by_address.keys().copied()) {
             self.close(address);
         }
         self.index = LeaseIndex::default();
@@ -393,7 +393,7 @@ impl AddressLeases {
         for lease in self.dhcp.values() {
             self.occupancy.count_dhcp(lease, 1);
         }
-        for (&address, lease) in &self.by_address {
+        for (&address, lease) in self.by_address.iter() {
             self.vacancies.occupy(address);
             let key = digest(&lease.identity);
             self.index.by_identity.insert((key, address));

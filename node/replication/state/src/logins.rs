@@ -14,7 +14,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::{
-    policy::local_user,
+    policy::{ChunkedMap, local_user},
     record::{AnyPhase, Phase, Record},
 };
 use evergate_model::UnixMillis;
@@ -60,7 +60,7 @@ pub(crate) struct LoginLimits {
     /// The time when each count will have drained to zero.
     counts: BTreeMap<LoginScope, UnixMillis>,
     /// The source of each user's last login.
-    familiar: BTreeMap<String, IpNet>,
+    familiar: ChunkedMap<String, IpNet>,
 }
 
 impl LoginScope {
@@ -212,7 +212,8 @@ impl State {
             let claimed = login.enrolled_device().unwrap_or(&login.user);
             familiar.insert(local_user(claimed), source::site(record.path.remote.ip()));
             if familiar.len() > max_users {
-                familiar.pop_first();
+                let first = familiar.keys().next().cloned();
+                familiar.remove(&first.unwrap_or_default());
             }
         }
     }

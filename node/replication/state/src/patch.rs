@@ -85,7 +85,9 @@ impl Patch {
             match step {
                 Step::Connection(change) => policy.connections.apply(&copy_of(change)),
                 Step::Secret(change) => policy.secrets.apply(&copy_of(change)),
-                Step::User(name, Some(user)) => policy.users.insert(name.clone(), user.clone()),
+                Step::User(name, Some(user)) => {
+                    drop(policy.users.insert(name.clone(), user.clone()))
+                }
                 Step::User(name, None) => drop(policy.users.remove(name)),
                 Step::Rest(rest) => {
                     policy = Policy {

@@ -29,8 +29,8 @@ pub enum SnapshotError {
     Damaged(&'static str),
 }
 
-/// A copy of the part of a state that a snapshot holds. It shares the records and the policy with
-/// the state, and lacks the indexes of SAs.
+/// A copy of the part of a state that a snapshot holds. It shares the policy and the large maps
+/// with the state, because commits wait while it is made. It lacks the indexes of SAs.
 #[derive(Default)]
 pub struct SnapshotSource(Body);
 

@@ -28,7 +28,7 @@ use crate::{
     users::Bars,
 };
 use evergate_ike::{
-    policy::{RedirectPolicy, User},
+    policy::{ChunkedMap, RedirectPolicy, User},
     record::{Deadline, Record},
 };
 use evergate_model::{GatewayId, SaId, UnixMillis};
@@ -118,15 +118,15 @@ pub(crate) struct Body {
     pub(crate) gateways: BTreeMap<GatewayId, GatewayOwnership>,
     /// The gateways that are being emptied, and where their new peers go.
     pub(crate) evacuations: BTreeMap<GatewayId, RedirectPolicy>,
-    pub(crate) sas: BTreeMap<SaId, Arc<Record>>,
-    pub(crate) reservations: BTreeMap<u32, Reservation>,
+    pub(crate) sas: ChunkedMap<SaId, Arc<Record>>,
+    pub(crate) reservations: ChunkedMap<u32, Reservation>,
     /// The highest sequence numbers that were received, by our inbound SPIs; for Child SAs that
     /// have a reservation.
-    pub(crate) replay_edges: BTreeMap<u32, u64>,
+    pub(crate) replay_edges: ChunkedMap<u32, u64>,
     /// Child SA usage, keyed likewise.
-    pub(crate) usage: BTreeMap<u32, Usage>,
+    pub(crate) usage: ChunkedMap<u32, Usage>,
     /// Total usage of each IKE SA that is established and not replaced.
-    pub(crate) ike_usage: BTreeMap<SaId, IkeSaUsage>,
+    pub(crate) ike_usage: ChunkedMap<SaId, IkeSaUsage>,
     /// The open SAs that must end, and when.
     pub(crate) endings: BTreeMap<SaKey, Deadline>,
     pub(crate) leases: AddressLeases,
@@ -144,7 +144,7 @@ pub(crate) struct Body {
     pub(crate) audit: AuditLog,
     pub(crate) api_tokens: BTreeMap<String, ApiToken>,
     pub(crate) api_revocations: Arc<BTreeSet<CertificateTag>>,
-    pub(crate) users: BTreeMap<String, User>,
+    pub(crate) users: ChunkedMap<String, User>,
     /// Number of times that one of these users was added, changed or removed.
     pub(crate) user_changes: u64,
     pub(crate) bars: Bars,

@@ -8,8 +8,11 @@
 use crate::{
     apply::RecordBatch, command::Refusal, limits::MAX_SUSPENDED, state::State, usage::IkeSaUsage,
 };
-use evergate_ike::record::{
-    AnyPhase, HeldTicket, Phase, Proof, Record, Resumable, Role, SavedSession, TicketState,
+use evergate_ike::{
+    policy::ChunkedMap,
+    record::{
+        AnyPhase, HeldTicket, Phase, Proof, Record, Resumable, Role, SavedSession, TicketState,
+    },
 };
 use evergate_model::{SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -25,7 +28,7 @@ const SWEEP_INTERVAL_MS: u64 = 60_000;
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SuspendedTickets {
     /// The tickets that we issued.
-    issued: BTreeMap<SaId, IssuedTicket>,
+    issued: ChunkedMap<SaId, IssuedTicket>,
     /// The newest ticket that we hold for each connection.
     held: BTreeMap<String, HeldTicket>,
 }

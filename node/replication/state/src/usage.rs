@@ -79,7 +79,10 @@ impl State {
         for &(spi, more) in usage {
             let reservation = self.body.reservations.get(&spi);
             if reservation.is_some_and(|r| r.gateway() == gateway) {
-                self.body.usage.entry(spi).or_default().raise(more);
+                self.body
+                    .usage
+                    .get_or_insert_with(spi, Usage::default)
+                    .raise(more);
             }
         }
         Ok(Outcome::Applied)
@@ -96,7 +99,10 @@ impl State {
             // A replaced SA has already passed on its usage.
             let there = |r: &Record| r.gateway == gateway && r.identities().is_some();
             if self.sa(sa).is_some_and(|r| there(r)) {
-                let known = self.body.ike_usage.entry(sa).or_default();
+                let known = self
+                    .body
+                    .ike_usage
+                    .get_or_insert_with(sa, IkeSaUsage::default);
                 known.all.raise(more);
             }
         }

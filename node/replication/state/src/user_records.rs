@@ -12,7 +12,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::{
-    policy::{Bucket, Principal, Quota, User, local_user, names_in},
+    policy::{Bucket, ChunkedMap, Principal, Quota, User, local_user, names_in},
     record::{AnyPhase, Record},
 };
 use evergate_model::{GatewayId, UnixMillis};
@@ -60,17 +60,17 @@ pub enum RecordCommand {
 pub(crate) struct UserRecords {
     pub(crate) calendar: Calendar,
     /// For users who have an entry.
-    expiries: BTreeMap<String, UnixMillis>,
+    expiries: ChunkedMap<String, UnixMillis>,
     /// No user expires or is shut out between the latest entry and this time.
     next_expiry: Option<UnixMillis>,
     /// For users who have an entry.
-    last_logins: BTreeMap<String, UnixMillis>,
+    last_logins: ChunkedMap<String, UnixMillis>,
     /// The end of the month that `volumes` are for.
     month_end: UnixMillis,
-    volumes: BTreeMap<Bucket, u64>,
+    volumes: ChunkedMap<Bucket, u64>,
     /// The ends and the volumes of the other months with traffic, in the order in which they were
     /// left.
-    other_months: Vec<(UnixMillis, BTreeMap<Bucket, u64>)>,
+    other_months: Vec<(UnixMillis, ChunkedMap<Bucket, u64>)>,
     /// The epoch and the number of each gateway's latest report.
     reports: BTreeMap<GatewayId, (u32, u64)>,
     pub(crate) history: AddressHistory,
@@ -311,7 +311,10 @@ impl State {
         if let Some(device) = device.filter(|device| device.owner == user) {
             device.last_login = device.last_login.max(Some(date));
         }
-        let last = people.records.last_logins.entry(user).or_default();
+        let last = people
+            .records
+            .last_logins
+            .get_or_insert_with(user, UnixMillis::default);
         *last = date.max(*last);
     }
 }

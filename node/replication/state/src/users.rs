@@ -133,9 +133,7 @@ impl State {
             name.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         );
-        let configured = self.policy().users.iter_from(name.unwrap_or_default());
-        let after = name.map(str::to_owned);
-        let configured = configured.skip_while(move |(own, _)| after.as_ref() == Some(*own));
+        let configured = self.policy().users.range::<str, _>(range);
         let added = self.body.users.range::<str, _>(range);
         let removed = self.body.bars.removed.range::<str, _>(range);
         let removed = removed.map(|name| (name, &REMOVED));

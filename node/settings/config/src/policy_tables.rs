@@ -262,8 +262,8 @@ impl PolicyTable {
                 shared.or_else(|| policy.private_key(name).map(Entry::PrivateKey))
             }
             Self::Users => {
-                let (found, user) = policy.users.iter_from(name).next()?;
-                (found == name).then_some(Entry::User(found, user))
+                let (found, user) = policy.users.get_key_value(name)?;
+                Some(Entry::User(found, user))
             }
             _ => {
                 let mut all = self.entries(policy).into_iter();

@@ -4,7 +4,13 @@
 //! licence that this project does not accept.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
-use std::{borrow::Borrow, collections::BTreeMap, fmt, ops, sync::Arc};
+use std::{
+    borrow::Borrow,
+    collections::BTreeMap,
+    fmt, mem,
+    ops::{self, Bound, RangeBounds},
+    sync::Arc,
+};
 
 /// Entries in a chunk. A change copies one chunk, and a pointer for each other chunk.
 const CHUNK: usize = if cfg!(test) { 4 } else { 256 };
@@ -23,6 +29,33 @@ fn borrowed<K, V>((key, value): &(K, V)) -> (&K, &V) {
     (key, value)
 }
 
+/// An iterator whose length is known.
+#[derive(Clone)]
+struct Counted<I> {
+    items: I,
+    left: usize,
+}
+
+impl<I: Iterator> Iterator for Counted<I> {
+    type Item = I::Item;
+
+    fn next(&mut self) -> Option<I::Item> {
+        self.items.next().inspect(|_| self.left -= 1)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<I: DoubleEndedIterator> DoubleEndedIterator for Counted<I> {
+    fn next_back(&mut self) -> Option<I::Item> {
+        self.items.next_back().inspect(|_| self.left -= 1)
+    }
+}
+
+impl<I: Iterator> ExactSizeIterator for Counted<I> {}
+
 impl<K, V> ChunkedMap<K, V> {
     /// The number of entries.
     pub fn len(&self) -> usize {
@@ -35,14 +68,22 @@ impl<K, V> ChunkedMap<K, V> {
     }
 
     /// All entries, in order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator + Clone {
         let entries = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        entries.map(borrowed)
+        Counted {
+            items: entries.map(borrowed),
+            left: self.len,
+        }
     }
 
     /// All keys, in order.
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
+    }
+
+    /// All values, in the order of their keys.
+    pub fn values(&self) -> impl ExactSizeIterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
     }
 
     /// A map of entries whose keys ascend strictly.
@@ -67,7 +108,12 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let is_before = |(own, _): &(K, V)| own.borrow() < key;
+        self.first_not(|own| own.borrow() < key)
+    }
+
+    /// The chunk and the position in it of the first entry after those for which `is_before` holds.
+    fn first_not(&self, is_before: impl Fn(&K) -> bool) -> Option<(usize, usize)> {
+        let is_before = |(key, _): &(K, V)| is_before(key);
         let ends_before = |chunk: &Chunk<K, V>| is_before(&chunk[chunk.len() - 1]);
         let chunk = self.chunks.partition_point(ends_before);
         Some((chunk, self.chunks.get(chunk)?.partition_point(is_before)))
@@ -90,6 +136,15 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
         self.find(key).map(|(chunk, at)| &self.chunks[chunk][at].1)
     }
 
+    /// The key as the map has it, and its value.
+    pub fn get_key_value<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
+        self.find(key)
+            .map(|(chunk, at)| borrowed(&self.chunks[chunk][at]))
+    }
+
     /// Whether a key has a value.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -107,17 +162,40 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
         Some(&mut self.chunk_mut(chunk)[at].1)
     }
 
-    /// The entries whose keys are not less than `key`, in order.
-    pub fn iter_from<'a, Q: Ord + ?Sized>(
+    /// The value of a key, to be changed. If there is none, `new` makes it.
+    pub fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
+        let (chunk, at) = self.find(&key).unwrap_or_else(|| self.add(key, new()));
+        &mut self.chunk_mut(chunk)[at].1
+    }
+
+    /// The entries whose keys are in a range, in order.
+    pub fn range<'a, Q: Ord + ?Sized, R: RangeBounds<Q>>(
         &'a self,
-        key: &Q,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
+        range: R,
+    ) -> impl DoubleEndedIterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q, R>
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.locate(key).unwrap_or((self.chunks.len(), 0));
-        let entries = self.chunks[chunk..].iter().flat_map(|chunk| chunk.iter());
-        entries.skip(at).map(borrowed)
+        let beyond = (self.chunks.len(), 0);
+        let before = |key: &Q| self.locate(key).unwrap_or(beyond);
+        let behind = |key: &Q| self.first_not(|own| own.borrow() <= key).unwrap_or(beyond);
+        let start = match range.start_bound() {
+            Bound::Included(key) => before(key),
+            Bound::Excluded(key) => behind(key),
+            Bound::Unbounded => (0, 0),
+        };
+        let end = match range.end_bound() {
+            Bound::Included(key) => behind(key),
+            Bound::Excluded(key) => before(key),
+            Bound::Unbounded => beyond,
+        };
+        let entries = (start.0..beyond.0.min(end.0 + 1)).flat_map(move |n| {
+            let chunk = &self.chunks[n];
+            let from = if n == start.0 { start.1 } else { 0 };
+            let to = if n == end.0 { end.1 } else { chunk.len() };
+            chunk.get(from..to).unwrap_or_default()
+        });
+        entries.map(borrowed)
     }
 
     /// The first entry whose key is not less than `key`.
@@ -148,27 +226,37 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
         Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[chunk])
     }
 
-    /// Adds an entry, or replaces its value.
-    pub fn insert(&mut self, key: K, value: V) {
+    /// Adds an entry, or replaces its value and returns the former one.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(own) = self.get_mut(&key) {
-            *own = value;
-            return;
+            return Some(mem::replace(own, value));
         }
+        self.add(key, value);
+        None
+    }
+
+    /// Adds an entry with a new key. Returns its chunk and its position in it.
+    fn add(&mut self, key: K, value: V) -> (usize, usize) {
         let Some(last) = self.chunks.len().checked_sub(1) else {
             *self = Self::from_sorted([(key, value)]);
-            return;
+            return (0, 0);
         };
         let end = (last, self.chunks[last].len());
         let (chunk, at) = self.locate(&key).unwrap_or(end);
         self.len += 1;
         let entries = self.chunk_mut(chunk);
-        entries.reserve_exact(1);
-        entries.insert(at, (key, value));
-        if entries.len() > CHUNK {
-            let upper = Arc::new(entries.split_off(CHUNK / 2));
-            entries.shrink_to_fit();
-            Arc::make_mut(&mut self.chunks).insert(chunk + 1, upper);
+        if entries.len() == entries.capacity() {
+            entries.reserve_exact(1 + entries.len() / 8);
         }
+        entries.insert(at, (key, value));
+        if entries.len() <= CHUNK {
+            return (chunk, at);
+        }
+        let upper = Arc::new(entries.split_off(CHUNK / 2));
+        entries.shrink_to_fit();
+        Arc::make_mut(&mut self.chunks).insert(chunk + 1, upper);
+        let in_upper = at.checked_sub(CHUNK / 2);
+        in_upper.map_or((chunk, at), |at| (chunk + 1, at))
     }
 
     /// Removes an entry, and returns its value.
@@ -178,15 +266,26 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
     {
         let (chunk, at) = self.find(key)?;
         self.len -= 1;
-        let (_, value) = self.chunk_mut(chunk).remove(at);
-        if self.chunks[chunk].is_empty() {
+        let entries = self.chunk_mut(chunk);
+        let (_, value) = entries.remove(at);
+        if entries.is_empty() {
             Arc::make_mut(&mut self.chunks).remove(chunk);
+        } else if entries.len() <= entries.capacity() / 2 {
+            entries.shrink_to_fit();
         }
         Some(value)
     }
 
+    /// Removes the entries for which `keep` is false.
+    pub fn retain(&mut self, keep: impl Fn(&K, &V) -> bool) {
+        let others = self.iter().filter(|(key, value)| !keep(key, value));
+        for key in Vec::from_iter(others.map(|(key, _)| key.clone())) {
+            self.remove(&key);
+        }
+    }
+
     /// All values, after which the map shares nothing.
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         let chunks = Arc::make_mut(&mut self.chunks).iter_mut();
         chunks.flat_map(Arc::make_mut).map(|(_, value)| value)
     }
@@ -280,19 +379,31 @@ mod tests {
                 let copy = map.clone();
                 let earlier = model.clone();
                 match value {
+                    Some(value) if key % 2 == 0 => {
+                        prop_assert_eq!(map.insert(key, value), model.insert(key, value));
+                    }
                     Some(value) => {
-                        map.insert(key, value);
-                        model.insert(key, value);
+                        *map.get_or_insert_with(key, || true) ^= value;
+                        *model.entry(key).or_insert(true) ^= value;
+                    }
+                    None if key == 0 => {
+                        map.retain(|_, value| *value);
+                        model.retain(|_, value| *value);
                     }
                     None => prop_assert_eq!(map.remove(&key), model.remove(&key)),
                 }
                 prop_assert!(map.iter().eq(&model));
                 prop_assert!(copy.iter().eq(&earlier));
-                prop_assert_eq!(map.len(), model.len());
+                prop_assert_eq!((map.len(), map.iter().len()), (model.len(), model.len()));
                 let pair = |(key, value): (&u8, &bool)| (*key, *value);
                 let after = model.range(key..).next().map(pair);
                 prop_assert_eq!(map.at_or_after(&key).copied(), after);
-                prop_assert!(map.iter_from(&key).eq(model.range(key..)));
+                let bounds = |key| [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded];
+                for start in bounds(key / 2) {
+                    for range in bounds(key + 1).map(|end| (start, end)) {
+                        prop_assert!(map.range(range).rev().eq(model.range(range).rev()));
+                    }
+                }
                 let before = model.range(..key).next_back().map(pair);
                 prop_assert_eq!(map.before(&key).copied(), before);
                 let nth = model.iter().nth(key.into()).map(pair);

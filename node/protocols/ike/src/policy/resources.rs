@@ -217,7 +217,7 @@ impl<T: Resource> Resources<T> {
                 .get(&first)
                 .is_some_and(|entry| is_meant(entry))
             {
-                let later = self.lookup().iter_from(&(key, group, first));
+                let later = self.lookup().range((key, group, first)..);
                 let own =
                     later.map_while(|(&(k, g, rank), ())| ((k, g) == (key, group)).then_some(rank));
                 ranks.extend(own);
@@ -243,7 +243,9 @@ impl<T: Resource> Resources<T> {
 
     fn add_at(&mut self, rank: Rank, entry: Arc<T>) {
         if let Some(index) = self.index.get_mut() {
-            index_entries(rank, &*entry).for_each(|key| index.insert(key, ()));
+            for key in index_entries(rank, &*entry) {
+                index.insert(key, ());
+            }
         }
         self.entries.insert(rank, entry);
     }
@@ -285,7 +287,7 @@ impl<T: Resource> Resources<T> {
 
     /// Adds an entry at a position, or at the end if there are fewer entries. Its name must be new.
     pub fn insert(&mut self, position: usize, entry: T) {
-        let previous = self.entries.iter().take(position).last();
+        let previous = self.entries.iter().take(position).next_back();
         self.add_after(previous.map_or(0, |(rank, _)| *rank), Arc::new(entry));
     }
 

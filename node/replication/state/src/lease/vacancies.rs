@@ -11,7 +11,10 @@ use crate::{
     intervals::Intervals,
     limits::{MAX_FORMER, MAX_FORMER_IDENTITY},
 };
-use evergate_ike::{identity::Identity, policy::Pool};
+use evergate_ike::{
+    identity::Identity,
+    policy::{ChunkedMap, Pool},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -31,7 +34,7 @@ struct FormerHolder {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Vacancies {
     /// None of these addresses is leased or fixed.
-    former: BTreeMap<IpAddr, FormerHolder>,
+    former: ChunkedMap<IpAddr, FormerHolder>,
     stamps: u64,
     #[serde(skip)]
     index: VacancyIndex,
@@ -176,7 +179,7 @@ impl Vacancies {
     /// Rebuilds the index as if nothing were leased or fixed, and there were no pools.
     pub(super) fn reindex(&mut self) {
         self.index = VacancyIndex::default();
-        for (&address, holder) in &self.former {
+        for (&address, holder) in self.former.iter() {
             self.index.add(address, holder);
             self.index.spoken_for(address).insert(number(address));
         }

@@ -18,7 +18,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::{
-    policy::{AccessPolicy, user_identity},
+    policy::{AccessPolicy, ChunkedMap, user_identity},
     record::Record,
 };
 use evergate_model::{Secret, UnixMillis, portal::Portal};
@@ -158,11 +158,11 @@ pub struct Account {
 /// All accounts and devices.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct People {
-    accounts: BTreeMap<String, Account>,
-    pub(crate) devices: BTreeMap<String, EnrolledDevice>,
+    accounts: ChunkedMap<String, Account>,
+    pub(crate) devices: ChunkedMap<String, EnrolledDevice>,
     /// The user of each subject. A removed user's subject stays for as long as the name is barred,
     /// or else the person could return under another e-mail address.
-    subjects: BTreeMap<Subject, String>,
+    subjects: ChunkedMap<Subject, String>,
     /// The nonces of finished sign-ins at providers, each until it has expired.
     nonces: BTreeMap<TokenDigest, UnixMillis>,
     /// See [`State::sign_in_endpoints`].
@@ -351,7 +351,7 @@ impl State {
                 ..Account::default()
             };
         }
-        people.devices.clear();
+        people.devices = ChunkedMap::default();
         self.body.user_changes += 1;
         crate::Outcome::Applied
     }

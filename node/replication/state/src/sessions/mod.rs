@@ -16,7 +16,10 @@ pub use command::{AUTHORIZATION_WINDOW, AuthorizationChange, SessionUpdate};
 pub use session::{AccountingSession, EndCause, SessionStage, SessionTerms, Traffic};
 
 use crate::{apply::RecordBatch, limits::MAX_UNSENT_STOPS, state::State};
-use evergate_ike::record::{CloseReason, Phase, Record};
+use evergate_ike::{
+    policy::ChunkedMap,
+    record::{CloseReason, Phase, Record},
+};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -29,9 +32,9 @@ pub type SessionKey = (GatewayId, SaId);
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sessions {
-    pub(crate) all: BTreeMap<SessionKey, AccountingSession>,
+    pub(crate) all: ChunkedMap<SessionKey, AccountingSession>,
     /// The first IKE SA of each open session, by the session's latest IKE SA.
-    open: BTreeMap<SaId, SaId>,
+    open: ChunkedMap<SaId, SaId>,
     /// The logins that a server has accepted, by their IKE SAs, which are still half-open.
     accepted: BTreeMap<SaId, AccountingSession>,
     /// The groups and NAS addresses for which Accounting-On is no longer due.

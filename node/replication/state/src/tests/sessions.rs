@@ -159,11 +159,9 @@ fn a_stop_for_which_there_is_no_room_is_counted() {
     let mut state = logged_in(true);
     let waiting = session(&state).clone();
     let others = (2..).map(|id| ((GW, SaId(id)), waiting.clone()));
-    state
-        .body
-        .sessions
-        .all
-        .extend(others.take(MAX_UNSENT_STOPS));
+    for (key, session) in others.take(MAX_UNSENT_STOPS) {
+        state.body.sessions.all.insert(key, session);
+    }
     write(&mut state, 5000, vec![closed(1, 3)]);
     assert_eq!(state.session(KEY), None);
     assert_eq!(

@@ -154,10 +154,12 @@ fn suspended_tickets_are_bounded_and_expire() {
     let mut state = taken();
     let last = MAX_SUSPENDED as u64 + 1;
     for id in 1..=last {
-        state.body.sas = [(SaId(id), Arc::new(ticketed(id, 1)))].into();
+        state.body.sas = [(SaId(id), Arc::new(ticketed(id, 1)))]
+            .into_iter()
+            .collect();
         state.track_tickets(&silent(id, 2));
     }
-    state.body.sas.clear();
+    state.body.sas = Default::default();
     assert!(state.issued_ticket(SaId(last - 1)).is_some());
     assert!(state.issued_ticket(SaId(last)).is_none());
     apply_at(&mut state, EXPIRY.0, put(1, vec![]));
