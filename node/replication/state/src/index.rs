@@ -3,6 +3,7 @@
 use crate::{census::Census, devices::DeviceIndex, peers::PeerIndex, state::State};
 use evergate_ike::{
     identity::Identity,
+    policy::Policy,
     record::{AnyPhase, Login, Proof, Record},
     sa::SaLabel,
 };
@@ -225,6 +226,16 @@ impl State {
             });
         }
         all
+    }
+
+    /// The SAs of the connections that differ between two policies. `None` if the policies differ
+    /// in the [other tables](Policy::other_tables), which may concern any SA.
+    pub fn sas_reconfigured(&self, before: &Policy, after: &Policy) -> Option<BTreeSet<SaId>> {
+        (before.other_tables() == after.other_tables()).then(|| {
+            let changed = before.connections.difference(&after.connections);
+            let records = changed.entries().flat_map(|c| self.sas_for(&c.name));
+            records.map(|record| record.id).collect()
+        })
     }
 
     /// The records whose peers assigned us virtual addresses, once for each address.

@@ -107,7 +107,7 @@ impl Worker {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The host, or its addresses, may have changed since the predecessor last checked.
-        self.roam_all(|_| true);
+        self.roam_all();
         loop {
             service.workers.note_turn(self.index);
             let wake = self
@@ -235,7 +235,7 @@ impl Worker {
                 let _ = reply.send(sas.into_iter().filter_map(contact).collect());
             }
             WorkerMessage::Probe(sa) => self.probe(sa),
-            WorkerMessage::NetworkChanged => self.roam_all(|_| true),
+            WorkerMessage::NetworkChanged => self.roam_all(),
             WorkerMessage::EspFrom {
                 sa,
                 remote,
@@ -247,18 +247,19 @@ impl Worker {
 
     /// Updates the timers and addresses of the SAs of these connections, or else of all SAs.
     fn follow_policy(&mut self, connections: Option<&BTreeSet<String>>) {
-        if connections.is_some_and(BTreeSet::is_empty) {
-            return;
-        }
-        let is_meant = |record: &Record| connections.is_none_or(|c| c.contains(&record.connection));
-        let meant = self
-            .slots
-            .iter()
-            .filter(|(_, slot)| is_meant(slot.sa.record()));
-        for sa in Vec::from_iter(meant.map(|(id, _)| *id)) {
+        // An SA that the state does not have yet gets its timer when its record is committed.
+        let mut meant: Vec<SaId> = match connections {
+            Some(names) => self.service.parts.log.read(|state| {
+                let records = names.iter().flat_map(|name| state.sas_for(name));
+                records.map(|record| record.id).collect()
+            }),
+            None => self.slots.keys().copied().collect(),
+        };
+        meant.retain(|sa| self.slots.contains_key(sa));
+        for &sa in &meant {
             self.reschedule(sa);
         }
-        self.roam_all(is_meant);
+        self.roam_some(meant);
     }
 
     /// The IKE SA that carries out an operator's command, and so reports its outcome: a rekey may

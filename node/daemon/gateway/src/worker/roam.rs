@@ -10,18 +10,23 @@ use evergate_ike::{
 use evergate_model::SaId;
 
 impl Worker {
-    /// Re-evaluates the paths of all SAs that are meant and can move.
-    pub(super) fn roam_all(&mut self, is_meant: impl Fn(&Record) -> bool) {
+    /// Re-evaluates the paths of all SAs that can move.
+    pub(super) fn roam_all(&mut self) {
+        self.roam_some(self.slots.keys().copied().collect());
+    }
+
+    /// Re-evaluates the paths of those of these SAs that can move.
+    pub(super) fn roam_some(&mut self, mut sas: Vec<SaId>) {
+        if sas.is_empty() {
+            return;
+        }
         let policy = self.service.parts.policy.load_full();
         let own = self.service.outer_addresses(&policy);
-        let all: Vec<SaId> = self
-            .slots
-            .iter()
-            .filter(|(_, slot)| is_meant(slot.sa.record()))
-            .filter(|(_, slot)| !knows_our_addresses(slot.sa.record(), &own, &policy))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in all {
+        sas.retain(|id| {
+            let slot = self.slots.get(id);
+            slot.is_some_and(|slot| !knows_our_addresses(slot.sa.record(), &own, &policy))
+        });
+        for id in sas {
             self.roam(id);
         }
     }

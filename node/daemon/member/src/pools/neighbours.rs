@@ -172,9 +172,17 @@ impl Neighbours<'_> {
 
     /// Notices changes of the links and of the policy.
     fn refresh(&mut self) {
-        let is_same = Arc::ptr_eq(&self.policy, &self.gateways.parts.policy.load());
-        if !is_same || attachments() != self.links {
-            self.start_over();
+        let parts = &self.gateways.parts;
+        let before = std::mem::replace(&mut self.policy, parts.policy.load_full());
+        let changed = match Arc::ptr_eq(&before, &self.policy) {
+            true => Some(BTreeSet::new()),
+            false => parts
+                .log
+                .read(|s| s.sas_reconfigured(&before, &self.policy)),
+        };
+        match changed.filter(|_| attachments() == self.links) {
+            Some(changed) => changed.into_iter().for_each(|sa| self.update(sa)),
+            None => self.start_over(),
         }
     }
 

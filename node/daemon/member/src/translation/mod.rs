@@ -94,8 +94,9 @@ impl Translation {
         } = inputs;
         let is_new = !self.policy.as_ref().is_some_and(|p| Arc::ptr_eq(p, policy));
         if is_new {
-            self.policy = Some(Arc::clone(policy));
-            self.peers.start_over();
+            let before = self.policy.replace(Arc::clone(policy));
+            let sas = log.read(|state| state.sas_reconfigured(before.as_ref()?, policy));
+            self.peers.read_again(sas);
             self.derive_from_policy(policy, device_of);
         }
         let settings = (&**policy, self.masquerades_all);

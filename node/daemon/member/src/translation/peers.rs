@@ -22,14 +22,19 @@ pub(super) type Outsider = (IpAddr, Option<String>);
 pub(super) struct PeerTracker {
     /// The number of changes of IKE SAs that were processed; `None` if all SAs must be read.
     seen: Option<u64>,
+    /// The SAs whose connections have changed since then.
+    reconfigured: BTreeSet<SaId>,
     outsiders: BTreeMap<SaId, Vec<Outsider>>,
     masqueraded: BTreeMap<SaId, Vec<(GatewayId, IpNet)>>,
 }
 
 impl PeerTracker {
-    /// Has the next [`Self::follow`] read all SAs, as a new policy requires.
-    pub(super) fn start_over(&mut self) {
-        self.seen = None;
+    /// Has the next [`Self::follow`] read these SAs again; with `None`, all SAs.
+    pub(super) fn read_again(&mut self, sas: Option<BTreeSet<SaId>>) {
+        match sas {
+            Some(sas) => self.reconfigured = sas,
+            None => self.seen = None,
+        }
     }
 
     /// The addresses outside every pool. There are none unless a pool has a rule for them.
@@ -45,13 +50,14 @@ impl PeerTracker {
         log: &ReplicatedLog,
         masquerade: &mut Masquerade,
     ) -> bool {
+        let reconfigured = std::mem::take(&mut self.reconfigured);
         let is_needed = policy.has_pool_rules() || (all && policy.masquerades_by_gateway());
         if !is_needed && self.seen.is_some() {
             return false;
         }
         let (seen, records) = log.read(|state| {
             let ids: BTreeSet<SaId> = match self.seen.and_then(|seen| state.changed_since(seen)) {
-                Some(changed) => changed.collect(),
+                Some(changed) => changed.chain(reconfigured).collect(),
                 None => state
                     .sas()
                     .filter(|_| is_needed)

@@ -2,6 +2,10 @@
 
 use super::{GW, apply, child, closed, established, ip, pool, put, set_pools, taken};
 use crate::{SaCounts, State};
+use evergate_ike::{
+    policy::{Connection, Policy},
+    samples,
+};
 use evergate_model::SaId;
 
 #[test]
@@ -40,4 +44,24 @@ fn counts_follow_the_records_and_the_pools() {
     assert_eq!(counts.live_children.values().sum::<u32>(), 1);
     assert_eq!(state.leased_from(&narrow), 0);
     assert_eq!(State::from_snapshot(&state.to_snapshot()).unwrap(), state);
+}
+
+#[test]
+fn a_change_of_one_connection_reconfigures_only_its_sas() {
+    let mut state = taken();
+    let own = established(1, 1, "a", Vec::new(), Vec::new());
+    let mut other = established(2, 1, "b", Vec::new(), Vec::new());
+    other.connection = "other".into();
+    apply(&mut state, put(1, vec![own, other]));
+    let before = Policy::default();
+    let mut after = before.clone();
+    after.connections.push(Connection {
+        name: "other".into(),
+        ..samples::connection()
+    });
+    let only_other = Some([SaId(2)].into());
+    assert_eq!(state.sas_reconfigured(&before, &after), only_other);
+    assert_eq!(state.sas_reconfigured(&after, &before), only_other);
+    after.pools.push(pool("p", "10.0.0.1", "10.0.0.9"));
+    assert_eq!(state.sas_reconfigured(&before, &after), None);
 }

@@ -40,8 +40,8 @@ pub struct WarmStandby {
     waiting: BTreeSet<SaId>,
     /// The count of [changes](State::changes) that the standby is up to date with.
     seen: u64,
-    /// The policy that the standby is up to date with.
-    policy: Arc<Policy>,
+    /// The policy in force and the committed one, as far as the standby is up to date with them.
+    policies: [Arc<Policy>; 2],
 }
 
 impl WarmStandby {
@@ -55,7 +55,7 @@ impl WarmStandby {
             suspect: BTreeSet::new(),
             waiting: BTreeSet::new(),
             seen: parts.log.read(State::changes),
-            policy: parts.policy.load_full(),
+            policies: parts.log.read(|state| policies(parts, state)),
             parts: Arc::clone(parts),
         }
     }
@@ -124,11 +124,15 @@ impl WarmStandby {
 
     /// Notes what has changed since the last call.
     fn catch_up(&mut self) {
-        let before = std::mem::replace(&mut self.policy, self.parts.policy.load_full());
-        if !Arc::ptr_eq(&before, &self.policy) {
-            self.suspect = self.owners.keys().copied().collect();
-        }
         self.parts.log.read(|state| {
+            let former = std::mem::replace(&mut self.policies, policies(&self.parts, state));
+            let pairs = former.iter().zip(&self.policies);
+            for (before, after) in pairs.filter(|(before, after)| !Arc::ptr_eq(before, after)) {
+                match state.sas_reconfigured(before, after) {
+                    Some(ids) => self.suspect.extend(ids),
+                    None => self.suspect.extend(self.owners.keys()),
+                }
+            }
             let seen = std::mem::replace(&mut self.seen, state.changes());
             let Some(changed) = state.changed_since(seen) else {
                 self.suspect = self.owners.keys().copied().collect();
@@ -187,7 +191,8 @@ impl WarmStandby {
             let record = state
                 .sa(id)
                 .filter(|r| self.gateways.contains_key(&r.gateway))?;
-            let sa = StandbySa::new(record, (&self.policy, state.policy()));
+            let [in_force, committed] = &self.policies;
+            let sa = StandbySa::new(record, (in_force, committed));
             Some((record.gateway, sa))
         })
     }
@@ -207,4 +212,8 @@ impl WarmStandby {
 
 fn ids(state: &State, gateway: GatewayId) -> impl Iterator<Item = SaId> {
     state.sas_of(gateway).map(|record| record.id)
+}
+
+fn policies(parts: &ServiceParts, state: &State) -> [Arc<Policy>; 2] {
+    [parts.policy.load_full(), Arc::clone(state.policy())]
 }
