@@ -106,9 +106,9 @@ table! {
         #[default(true)]
         conntrack_sync: bool,
         /// Maximum number of other members' Child SAs that this member keeps [ready for a
-        /// takeover](../how-to/cluster.md#warm-standby). The default takes some tens of megabytes
-        /// when it is all used. 0 turns warm standby off.
-        #[default(16_384)]
+        /// takeover](../how-to/cluster.md#warm-standby). Each takes about 3.3 KiB. 0 turns warm
+        /// standby off.
+        #[default(65_536)]
         #[range(numbers(0..=MAX_WARM_STANDBY))]
         warm_standby: usize,
     }
