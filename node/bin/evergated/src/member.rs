@@ -168,7 +168,8 @@ async fn start_all(
         running = started => running?,
         never = status::report_start(reason) => match never {},
     };
-    evergate_admin::enrolment::answer_new_hosts(&running.context, config);
+    let file = evergate_admin::OwnFile::of(config);
+    evergate_admin::enrolment::answer_new_hosts(&running.context, config, file.clone());
     drop(starting);
     evergate_acme::start(&running.handle);
     let monitor = Arc::new(evergate_monitor::Monitor::on_host(config));
@@ -176,7 +177,7 @@ async fn start_all(
         telemetry.observe(&running, &monitor, logging::dropped_lines)?;
     }
     let host_environment = HostEnvironment {
-        file: evergate_admin::OwnFile::of(config),
+        file,
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
         masquerade: config.dataplane.masquerade,

@@ -1,9 +1,12 @@
 //! Gives a host that presents a join token the files that it needs as a member (`evergate join`).
 
-use crate::members::{addresses_for_joining, check_new_member};
+use crate::{
+    OwnFile,
+    members::{addresses_for_joining, check_new_member},
+};
 use evergate_api::AdminError;
 use evergate_catalog::log;
-use evergate_config::{Config, inherited::InheritedSettings};
+use evergate_config::Config;
 use evergate_interconnect::{JoinToken, enrolment::Application};
 use evergate_member::cluster::MemberContext;
 use evergate_model::MemberKey;
@@ -27,25 +30,25 @@ struct SharedFiles {
     ca_key: PathBuf,
     crl: Option<PathBuf>,
     key_file: PathBuf,
-    configuration: Option<PathBuf>,
+    configuration: Option<Arc<OwnFile>>,
 }
 
 impl SharedFiles {
-    fn of(config: &Config) -> Option<Self> {
+    fn of(config: &Config, configuration: Option<Arc<OwnFile>>) -> Option<Self> {
         let cluster = config.cluster.as_ref()?;
         Some(Self {
             ca: cluster.ca.clone(),
             ca_key: cluster.ca_key.clone()?,
             crl: cluster.crl.clone(),
             key_file: config.member.as_ref()?.key_file.clone(),
-            configuration: config.file.clone(),
+            configuration,
         })
     }
 }
 
 /// Answers requests for enrolment from now on, if the member has the key of the cluster CA.
-pub fn answer_new_hosts(node: &Arc<MemberContext>, config: &Config) {
-    let Some(files) = SharedFiles::of(config).map(Arc::new) else {
+pub fn answer_new_hosts(node: &Arc<MemberContext>, config: &Config, file: Option<Arc<OwnFile>>) {
+    let Some(files) = SharedFiles::of(config, file).map(Arc::new) else {
         return;
     };
     // The cluster outlives the member: the handler must not keep the member alive.
@@ -112,7 +115,7 @@ async fn enrol(
     }
     let members = node.replica.cluster().members();
     check_new_member(&members, name, address, invited.replaces.as_deref())?;
-    let mut reply = credentials(node, files, &request, &application.public_key)?;
+    let mut reply = credentials(node, files, &request, &application.public_key).await?;
     reply.addresses = addresses_for_joining(&members);
     if node.coordinator.quorum.lost_for().is_some() {
         let why = "the cluster has no majority: start its other members";
@@ -150,7 +153,7 @@ fn refused(refusal: &Refusal) -> AdminError {
 }
 
 /// The files for a member, or the certificate for an arbiter.
-fn credentials(
+async fn credentials(
     node: &MemberContext,
     files: &SharedFiles,
     request: &EnrolRequest,
@@ -171,12 +174,16 @@ fn credentials(
             .unwrap_or_default(),
         ..EnrolReply::default()
     };
-    if let Some(path) = &files.configuration {
-        // The parser's error may quote a secret.
-        let file = toml::from_slice(&read(path)?).map_err(|_| {
-            AdminError::Unavailable(format!("{} has errors on {}", path.display(), node.name))
-        })?;
-        let settings = InheritedSettings::of(file, request.arbiter);
+    if let Some(file) = &files.configuration {
+        let unusable = |why| AdminError::Unavailable(format!("the file of {} {why}", node.name));
+        let mut settings = match file.reading().await {
+            Some(Ok(file)) => file.config.inherited.clone(),
+            Some(Err(file)) => return Err(unusable(format!("has an error at {}", file.place))),
+            None => return Err(unusable("is still being read: try again".to_owned())),
+        };
+        if request.arbiter {
+            settings = settings.for_arbiter();
+        }
         reply.settings = settings.tables.to_string();
         reply.own_settings = settings.left_out;
     }

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 /// The environment of a member that runs on a real machine.
 pub struct HostEnvironment {
     /// The member's configuration file.
-    pub file: Option<OwnFile>,
+    pub file: Option<Arc<OwnFile>>,
     /// The tunnel device.
     pub tun: String,
     /// The table of protected routes; also the priority of the rule that selects it.

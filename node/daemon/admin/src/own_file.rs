@@ -1,9 +1,9 @@
 //! The member's configuration file, as its next start would read it.
 //!
-//! Reading a file with 50,000 sites takes longer than another member waits for a diagnosis. So the
-//! file is read only if it has changed, and a diagnosis does not wait long for that.
+//! Reading a file with 50,000 sites takes longer than another member waits for a diagnosis, or a
+//! new host for its enrolment. So the file is read only if it has changed, and nobody waits long.
 
-use evergate_config::{Config, TableLocations};
+use evergate_config::{Config, ConfigLoadError, FileStamps, Severity, TableLocations};
 use evergate_ike::policy::Policy;
 use evergate_member::policy_file;
 use evergate_tasks::Task;
@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::{sync::Mutex, task::JoinHandle, time::timeout};
 
-/// The longest time for which a diagnosis waits for the file.
+/// The longest time for which a caller waits for the file.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A valid file.
@@ -38,15 +38,39 @@ impl ValidFile {
     }
 }
 
-/// A valid file, or the first error of an invalid one.
-pub(crate) type Reading = Result<Arc<ValidFile>, String>;
+/// A file that cannot be used.
+#[derive(Clone, Debug)]
+pub(crate) struct InvalidFile {
+    /// The first error, which may quote a secret.
+    pub(crate) error: String,
+    /// The file and the line of that error, or the main file if the error has no line.
+    pub(crate) place: String,
+    stamps: FileStamps,
+}
 
-fn read(path: &Path) -> Reading {
-    let config = evergate_config::load(path).map_err(|error| {
+impl InvalidFile {
+    fn new(main: &Path, error: &ConfigLoadError, stamps: FileStamps) -> Self {
+        let mut place = main.display().to_string();
+        if let ConfigLoadError::Invalid { problems, .. } = error
+            && let Some(first) = problems.iter().find(|p| p.severity == Severity::Error)
+        {
+            place = format!("{}:{}", first.file.as_ref().unwrap_or(&place), first.line);
+        }
         let error = error.to_string();
         let first = error.lines().find(|line| line.contains("error"));
-        first.unwrap_or(&error).to_owned()
-    })?;
+        Self {
+            error: first.unwrap_or(&error).to_owned(),
+            place,
+            stamps,
+        }
+    }
+}
+
+/// The result of reading the file.
+pub(crate) type Reading = Result<Arc<ValidFile>, InvalidFile>;
+
+fn read(file: &OwnFile) -> Reading {
+    let config = file.load()?;
     let member = config.member.as_ref();
     let has_changed = member.is_some_and(|member| policy_file::has_changed(&config, member));
     Ok(ValidFile::new(config, has_changed))
@@ -57,6 +81,8 @@ pub struct OwnFile {
     /// The path of the main file.
     pub(crate) path: PathBuf,
     readings: Mutex<Readings>,
+    /// The result of the last reading, if that has failed.
+    invalid: evergate_sync::Mutex<Option<InvalidFile>>,
 }
 
 struct Readings {
@@ -68,25 +94,39 @@ struct Readings {
 
 impl OwnFile {
     /// The file of the configuration with which a member has just started; `None` if there is none.
-    pub fn of(config: &Config) -> Option<Self> {
+    pub fn of(config: &Config) -> Option<Arc<Self>> {
         let path = config.file.clone()?;
         let is_noted = policy_file::is_noted_as_it_is(&path, &config.member.as_ref()?.state_dir);
         let readings = Readings {
             last: is_noted.then(|| ValidFile::new(config.clone(), false)),
             begun: None,
         };
-        Some(Self {
+        Some(Arc::new(Self {
             path,
             readings: Mutex::new(readings),
-        })
+            invalid: evergate_sync::Mutex::new(None),
+        }))
+    }
+
+    /// The whole configuration as it is now. Blocks while the file is read, which is skipped if the
+    /// file is known to be invalid.
+    pub(crate) fn load(&self) -> Result<Config, InvalidFile> {
+        let known = self.invalid.lock().clone();
+        if let Some(known) = known.filter(|known| known.stamps.are_current(&self.path)) {
+            return Err(known);
+        }
+        let loaded = evergate_config::load_stamped(&self.path);
+        let loaded = loaded.map_err(|(error, stamps)| InvalidFile::new(&self.path, &error, stamps));
+        *self.invalid.lock() = loaded.as_ref().err().cloned();
+        loaded
     }
 
     /// The file as it is now; `None` if it is still being read. A later call has the result.
-    pub(crate) async fn reading(&self) -> Option<Reading> {
+    pub(crate) async fn reading(self: &Arc<Self>) -> Option<Reading> {
         timeout(PATIENCE, self.read_by(read)).await.ok()
     }
 
-    async fn read_by(&self, read: fn(&Path) -> Reading) -> Reading {
+    async fn read_by(self: &Arc<Self>, read: fn(&Self) -> Reading) -> Reading {
         let mut readings = self.readings.lock().await;
         loop {
             let is_current = |file: &Arc<ValidFile>| file.config.stamps.are_current(&self.path);
@@ -95,12 +135,16 @@ impl OwnFile {
             }
             let is_new = readings.begun.is_none();
             let begun = readings.begun.get_or_insert_with(|| {
-                let path = self.path.clone();
-                Task::contained("own-file").spawn_blocking(move || read(&path))
+                let file = Arc::clone(self);
+                Task::contained("own-file").spawn_blocking(move || read(&file))
             });
             let reading = begun.await;
             readings.begun = None;
-            let file = reading.map_err(|_| "the file could not be checked".to_owned())??;
+            let file = reading.map_err(|_| InvalidFile {
+                error: "the file could not be checked".to_owned(),
+                place: self.path.display().to_string(),
+                stamps: FileStamps::default(),
+            })??;
             readings.last = Some(Arc::clone(&file));
             // The file may have changed since an earlier call began to read it.
             if is_new {
@@ -122,8 +166,8 @@ mod tests {
     static READINGS: AtomicUsize = AtomicUsize::new(0);
     static GATE: Mutex<()> = Mutex::const_new(());
 
-    fn slowly(path: &Path) -> Reading {
-        let reading = read(path);
+    fn slowly(file: &OwnFile) -> Reading {
+        let reading = read(file);
         READINGS.fetch_add(1, SeqCst);
         drop(GATE.blocking_lock());
         reading
@@ -138,10 +182,11 @@ mod tests {
             last: None,
             begun: None,
         };
-        let own = OwnFile {
+        let own = Arc::new(OwnFile {
             path: path.clone(),
             readings: Mutex::new(readings),
-        };
+            invalid: evergate_sync::Mutex::new(None),
+        });
         let closed = GATE.lock().await;
         assert!(own.read_by(slowly).now_or_never().is_none());
         let has_read = async {
@@ -158,7 +203,10 @@ mod tests {
             loop {
                 let before = READINGS.load(SeqCst);
                 let file = own.read_by(slowly).await.unwrap();
-                assert_eq!(file.config.inherited["dataplane.mtu"], "1301");
+                assert_eq!(
+                    file.config.inherited.tables["dataplane"]["mtu"],
+                    1301.into()
+                );
                 if READINGS.load(SeqCst) == before {
                     break;
                 }
@@ -166,6 +214,9 @@ mod tests {
         };
         timeout(Duration::from_secs(60), is_kept).await.unwrap();
         fs::write(&path, "dataplane.mtu = 'many'").unwrap();
-        assert!(own.read_by(slowly).await.is_err());
+        let invalid = own.read_by(slowly).await.err().unwrap();
+        assert_eq!(invalid.place, format!("{}:1", path.display()));
+        fs::write(&path, "dataplane.mtu = 1302").unwrap();
+        assert!(own.read_by(slowly).await.is_ok());
     }
 }

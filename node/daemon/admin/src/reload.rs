@@ -69,21 +69,25 @@ impl Reloader {
 
     async fn follow_file(&self) -> Result<String, AdminError> {
         let kept = |why: &str| AdminError::Refused(format!("the policy stays as it was: {why}"));
-        // The problems may quote a secret, and the error goes into the audit log.
         let config = own_file(self.doctor.environment.as_ref()).await;
-        let config = config.ok_or_else(|| {
-            kept("the member cannot use its configuration file; `evergate check` tells why")
-        })?;
+        let config = config.map_err(|why| kept(&why))?;
         let reloaded = policy_file::reload(&self.node, &config).await;
         reloaded.map_err(|error| kept(&format!("{error:#}")))
     }
 }
 
-/// The member's configuration file as it is now, if it is valid.
-async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
-    let path = here?.file.as_ref()?.path.clone();
-    let loaded = evergate_api::blocking(move || evergate_config::load(&path)).await;
-    loaded.ok()?.ok()
+/// The member's configuration file as it is now. The error quotes nothing of the file, because it
+/// goes into the audit log.
+async fn own_file(here: Option<&HostEnvironment>) -> Result<Config, String> {
+    let file = here.and_then(|here| here.file.clone());
+    let file = file.ok_or("the member has no configuration file")?;
+    let loaded = evergate_api::blocking(move || file.load()).await;
+    loaded.map_err(|error| error.to_string())?.map_err(|invalid| {
+        format!(
+            "the member cannot use its configuration file, because of {}; `evergate check` tells why",
+            invalid.place
+        )
+    })
 }
 
 /// Keeps the next start of a standalone member from undoing a change that an operator has just
@@ -94,7 +98,7 @@ pub(crate) async fn outdate_file(node: &RunningMember, here: Option<&HostEnviron
     if !node.policy().gateways.is_empty() || file.is_none_or(is_noted) {
         return;
     }
-    if let Some(config) = own_file(here).await
+    if let Ok(config) = own_file(here).await
         && let Some(member) = &config.member
         && let Err(error) = policy_file::note(&config, member)
     {

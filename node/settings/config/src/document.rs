@@ -1,7 +1,9 @@
 //! A whole document: its tables, and the order in which they are validated.
 
 use crate::{
-    PolicyTable, PresentTables, Problem, Severity, TableLocations, problem,
+    PolicyTable, PresentTables, Problem, Severity, TableLocations,
+    inherited::InheritedSettings,
+    problem,
     schema::{Named, Shape, TableSchema, table},
     sources::INCLUDE,
     tables::{
@@ -32,7 +34,7 @@ use crate::{
     validator::Validator,
 };
 use evergate_ike::policy::{AccessPolicy, Policy, groups_in};
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 use toml::{Spanned, toml};
 
 table! {
@@ -151,8 +153,8 @@ pub struct Config {
     pub limits: LimitsTable,
     /// Metrics and traces.
     pub telemetry: TelemetryTable,
-    /// The settings that all members should agree in, as TOML by keys such as `dataplane.mtu`.
-    pub inherited: BTreeMap<String, String>,
+    /// The settings that all members should agree in.
+    pub inherited: InheritedSettings,
     /// The replicated policy.
     pub policy: Policy,
     /// The policy tables present in the file.
@@ -277,7 +279,7 @@ impl Validator<'_> {
             dataplane: file.dataplane.map(Spanned::into_inner).unwrap_or_default(),
             limits: file.limits,
             telemetry: file.telemetry.map(Spanned::into_inner).unwrap_or_default(),
-            inherited: BTreeMap::new(),
+            inherited: InheritedSettings::default(),
             policy,
             present_tables,
             warnings: self.problems,

@@ -70,6 +70,14 @@ impl FileSource<'_> {
     }
 }
 
+/// The start of the problem of a file that cannot be read.
+const UNREADABLE: &str = "cannot read";
+
+/// Whether a problem is that a named file cannot be read.
+pub(crate) fn is_about_reading(problem: &crate::Problem) -> bool {
+    problem.message.contains(UNREADABLE)
+}
+
 /// Reads a file, up to one byte more than it may have.
 fn read(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let file = fs::File::open(path)?;
@@ -90,7 +98,7 @@ impl Validator<'_> {
         let problem = match self.files.contents(&path) {
             Ok(bytes) if bytes.len() as u64 <= MAX_FILE => return Some(bytes.to_vec()),
             Ok(_) => format!("{} is longer than {MAX_FILE} bytes", path.display()),
-            Err(error) => format!("cannot read {}: {error}", path.display()),
+            Err(error) => format!("{UNREADABLE} {}: {error}", path.display()),
         };
         self.error(file.span(), problem);
         None

@@ -1,11 +1,9 @@
 //! The settings of a member's file that a new member gets (invariant 17).
 
-use crate::schema::unplaced;
 use serde::Deserialize;
-use std::collections::BTreeMap;
 use toml::{
     Table, Value,
-    de::{DeTable, Deserializer},
+    de::{DeTable, ValueDeserializer},
 };
 
 /// The keys that say how the cluster behaves, and name no file, device or address of one host. No
@@ -69,7 +67,7 @@ const INHERITED: [(&str, &[&str]); 5] = [
 ];
 
 /// The settings of a file, as a new member needs them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct InheritedSettings {
     /// The tables with the keys that the new member gets.
     pub tables: Table,
@@ -79,14 +77,12 @@ pub struct InheritedSettings {
 }
 
 impl InheritedSettings {
-    /// Selects from a member's file. An arbiter uses only `[cluster]`.
-    pub fn of(mut file: Table, is_for_arbiter: bool) -> Self {
+    /// Selects from a member's parsed document, which other files may have been merged into.
+    pub(crate) fn of(document: &DeTable<'_>, has_includes: bool) -> Self {
         let mut settings = Self::default();
         for (name, keys) in INHERITED {
-            let Some(Value::Table(table)) = file
-                .remove(name)
-                .filter(|_| name == "cluster" || !is_for_arbiter)
-            else {
+            let table = document.get(name).cloned().map(ValueDeserializer::from);
+            let Some(Ok(table)) = table.map(Table::deserialize) else {
                 continue;
             };
             let is_inherited =
@@ -100,23 +96,23 @@ impl InheritedSettings {
                 .left_out
                 .extend(own.map(|key| format!("{name}.{key}")));
         }
-        let whole = ["admin", "include"]
-            .into_iter()
-            .filter(|key| !is_for_arbiter && file.contains_key(*key));
-        settings.left_out.extend(whole.map(str::to_owned));
+        let whole = [
+            ("admin", document.contains_key("admin")),
+            ("include", has_includes),
+        ];
+        let present = whole.into_iter().filter(|(_, is_present)| *is_present);
+        settings
+            .left_out
+            .extend(present.map(|(key, _)| key.to_owned()));
         settings
     }
 
-    /// The [values](Self::values) of a parsed document.
-    pub(crate) fn values_in(document: &DeTable<'_>) -> BTreeMap<String, String> {
-        let tables = INHERITED
-            .iter()
-            .filter_map(|(name, _)| document.get_key_value(*name));
-        let tables = tables
-            .map(|(name, table)| (name.clone(), table.clone()))
-            .collect();
-        let file = Table::deserialize(Deserializer::from(unplaced::<DeTable<'_>>(tables)));
-        Self::of(file.unwrap_or_default(), false).values().collect()
+    /// The settings for an arbiter, which uses only `[cluster]`.
+    #[must_use]
+    pub fn for_arbiter(mut self) -> Self {
+        self.tables.retain(|name, _| name == "cluster");
+        self.left_out.clear();
+        self
     }
 
     /// The inherited values in TOML, by keys such as `dataplane.mtu`.
@@ -142,15 +138,16 @@ mod tests {
             admin = { listen = "10.0.0.1:4512" }
             secrets = { site = { secret = "a secret" } }
         };
-        let member = InheritedSettings::of(file.clone(), false);
+        let text = file.to_string();
+        let member = InheritedSettings::of(DeTable::parse(&text).unwrap().get_ref(), true);
         let expected = toml! {
             cluster = { lease = "2s" }
             member = { listen_tcp = true }
             limits = { half_open = 9 }
         };
         assert_eq!(member.tables, expected);
-        assert_eq!(member.left_out, ["member.zone", "admin"]);
-        let arbiter = InheritedSettings::of(file, true);
+        assert_eq!(member.left_out, ["member.zone", "admin", "include"]);
+        let arbiter = member.for_arbiter();
         assert_eq!(arbiter.tables, toml! { cluster = { lease = "2s" } });
         assert!(arbiter.left_out.is_empty());
     }

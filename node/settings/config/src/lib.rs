@@ -115,27 +115,43 @@ pub enum ConfigLoadError {
 /// # Errors
 /// If it cannot be read or has errors.
 pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
+    load_stamped(path).map_err(|(error, _)| error)
+}
+
+/// The same as [`load`].
+///
+/// # Errors
+/// Those of [`load`], with stamps. The error lasts for as long as those are current.
+pub fn load_stamped(path: &Path) -> Result<Config, (ConfigLoadError, FileStamps)> {
     #[expect(
         clippy::disallowed_methods,
         reason = "compared with the times of files"
     )]
     let began = std::time::SystemTime::now();
-    let (sources, paths) = Sources::read_listing(path)?;
+    let (sources, paths) =
+        Sources::read_listing(path).map_err(|error| (error, FileStamps::default()))?;
     let mut named = NamedFiles::new();
     let parsed = parse_own(&sources, sources::directory_of(path), &mut named);
-    let config = parsed.map_err(|problems| ConfigLoadError::Invalid {
-        path: path.display().to_string(),
-        problems,
-    })?;
-    let stamps = paths.map(|paths| {
+    // A file that could not be read has no stamp.
+    let lacks_file = parsed
+        .as_ref()
+        .is_err_and(|all| all.iter().any(files::is_about_reading));
+    let stamps = paths.filter(|_| !lacks_file).map(|paths| {
         let all = [path.to_owned()].into_iter().chain(paths);
         FileStamps::of(all.chain(named.into_keys()), began)
     });
-    Ok(Config {
-        file: Some(path.to_owned()),
-        stamps: stamps.unwrap_or_default(),
-        ..config
-    })
+    let stamps = stamps.unwrap_or_default();
+    match parsed {
+        Ok(config) => Ok(Config {
+            file: Some(path.to_owned()),
+            stamps,
+            ..config
+        }),
+        Err(problems) => {
+            let path = path.display().to_string();
+            Err((ConfigLoadError::Invalid { path, problems }, stamps))
+        }
+    }
 }
 
 /// Error for a text that is not a duration. The message says what was expected.
@@ -235,7 +251,7 @@ fn parse_from(
     let mut problems = templates::resolve(&mut table, &map).map_err(|problem| vec![problem])?;
     empty_lists::check(&table, &map).map_err(|problem| vec![problem])?;
     let present_tables = PresentTables::matching(|key| table.contains_key(key));
-    let inherited = inherited::InheritedSettings::values_in(&table);
+    let inherited = inherited::InheritedSettings::of(&table, !map.included_paths().is_empty());
     let mut reader = Reader::default();
     let file = ConfigFile::read(&unplaced(DeValue::Table(table)), &mut reader);
     let faults = reader.faults.iter();

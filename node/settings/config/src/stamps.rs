@@ -78,4 +78,19 @@ mod tests {
             assert!(!stamps.are_current(&at("main.toml")), "{name}");
         }
     }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the files must age")]
+    fn an_error_has_stamps_unless_a_file_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let [lacking, wrong] = ["lacking.toml", "wrong.toml"].map(|n| directory.path().join(n));
+        fs::write(&lacking, "secrets.s.secret_file = 'key'").unwrap();
+        fs::write(&wrong, "dataplane.mtu = 'many'").unwrap();
+        let lasts = |path: &Path| crate::load_stamped(path).unwrap_err().1.are_current(path);
+        assert!((0..100).any(|_| {
+            sleep(CLOCK_LAG);
+            lasts(&wrong)
+        }));
+        assert!(!lasts(&lacking));
+    }
 }

@@ -254,7 +254,7 @@ impl JoiningHost<'_> {
                 self.name
             ),
             None => bail!(
-                "cannot join; nothing was changed. Check that a member runs, and that firewalls let TCP through to it\n{}",
+                "cannot join; nothing was changed. If no member has answered, check that one runs, and that firewalls let TCP through to it\n{}",
                 failures.join("\n")
             ),
         }

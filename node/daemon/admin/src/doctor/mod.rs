@@ -84,7 +84,7 @@ async fn of_file(
     };
     let reading = file.reading().await;
     let settings = reading.iter().flatten().next().map(|file| SharedSettings {
-        values: file.config.inherited.clone().into_iter().collect(),
+        values: file.config.inherited.values().collect(),
     });
     let node = Arc::clone(node);
     let check = move || next_start::findings(&node, reading.as_ref());

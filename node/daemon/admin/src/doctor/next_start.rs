@@ -32,7 +32,7 @@ pub(super) fn findings(node: &RunningMember, file: Option<&Reading>) -> Vec<Find
     };
     let file = match file {
         Some(Ok(file)) => file,
-        Some(Err(error)) => return vec![fails(error)],
+        Some(Err(invalid)) => return vec![fails(&invalid.error)],
         None => {
             let text = "whether a restart would succeed is not known yet: the member's configuration file is still being read; ask again";
             return vec![Subject::File.finding(Severity::Warning, text.to_owned())];
