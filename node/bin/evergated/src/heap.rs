@@ -3,11 +3,16 @@
 #![allow(unsafe_code)] // the allocator has no safe interface
 
 use evergate_config::Config;
+use evergate_tasks::Task;
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     panic::resume_unwind,
-    ptr, thread,
+    ptr,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
 };
+use tokio::time::{Instant, sleep};
 
 /// The system's allocator, except that each large block is a mapping of its own.
 ///
@@ -19,6 +24,13 @@ struct MapLarge;
 
 #[global_allocator]
 static ALLOCATOR: MapLarge = MapLarge;
+
+/// The size of a block whose release shows that a large job is ending, such as parsing a document
+/// or taking a snapshot.
+const JOB_BLOCK: usize = 2 << 20;
+
+/// Whether such a block was freed lately.
+static JOB_IS_ENDING: AtomicBool = AtomicBool::new(false);
 
 /// Whether a block is mapped. No system has pages below 4 KiB, so a mapping has that alignment.
 fn is_mapped(size: usize, align: usize) -> bool {
@@ -62,6 +74,7 @@ unsafe impl GlobalAlloc for MapLarge {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_mapped(layout.size(), layout.align()) {
+            JOB_IS_ENDING.fetch_or(layout.size() >= JOB_BLOCK, Ordering::Relaxed);
             // SAFETY: the block is a mapping of this size, which the caller no longer uses.
             unsafe { libc::munmap(block.cast(), layout.size()) };
         } else {
@@ -139,8 +152,27 @@ pub(crate) fn limit_arenas(realtime: bool) {
     }
 }
 
+/// Returns free memory to the system after each large job, in at most a hundredth of the time.
+///
+/// The threads that keep leases must have [arenas of their own](limit_arenas).
+pub(crate) async fn return_memory_of_jobs() -> std::convert::Infallible {
+    const PAUSE: Duration = Duration::from_secs(1);
+    loop {
+        sleep(PAUSE).await;
+        if JOB_IS_ENDING.swap(false, Ordering::Relaxed) {
+            // The job frees its small blocks meanwhile.
+            sleep(PAUSE).await;
+            let began = Instant::now();
+            let _ = Task::contained("heap")
+                .spawn_blocking(return_free_memory)
+                .await;
+            sleep(began.elapsed() * 100).await;
+        }
+    }
+}
+
 /// Returns free memory to the system. Parsing a large file takes several times the memory of its
-/// policy. Other threads that allocate wait meanwhile, so this is done only during the start.
+/// policy. The threads of one arena after the other wait meanwhile, if they allocate.
 pub(crate) fn return_free_memory() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call touches only memory that is free.

@@ -90,12 +90,15 @@ async fn until_stopped(
             return Ok(());
         }
     };
+    let spares_leases =
+        config.cluster.is_none() || config.realtime() != evergate_config::RealtimeSetting::Off;
     // The file's policy may be large, and is not needed any more.
     drop(config);
     crate::heap::return_free_memory();
     let name = tokio::select! {
         name = &mut stop => name,
         never = status::report_member(&running) => match never {},
+        never = crate::heap::return_memory_of_jobs(), if spares_leases => match never {},
         () = failure::until_curable(&running) => {
             limit_stop();
             running.stop().await;
