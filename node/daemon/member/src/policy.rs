@@ -236,7 +236,9 @@ pub(crate) async fn propose(replica: &Replica, commands: Vec<Command>) -> Result
 impl From<ApplyError> for AdminError {
     fn from(error: ApplyError) -> Self {
         match error {
-            ApplyError::Refused(Refusal::StalePolicy { .. }) => Self::Superseded(error.to_string()),
+            ApplyError::Refused(Refusal::StalePolicy { .. }) => Self::Superseded(format!(
+                "{error}: another change came first, and nothing was applied; check it, and try again"
+            )),
             ApplyError::Refused(_)
             | ApplyError::InUse(_)
             | ApplyError::NoInterface { .. }
