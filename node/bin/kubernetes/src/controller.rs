@@ -62,7 +62,6 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
         Scaler::new(&api, &member, &arguments.setup).run(),
     );
     let policy = PolicyReconciler::new(&api, &member, directory, metrics.policy_valid());
-    Task::essential("policy").spawn_in(&mut tasks, policy.run(arguments.custom_resources));
     if arguments.endpoints {
         Task::essential("endpoints").spawn_in(
             &mut tasks,
@@ -87,6 +86,9 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         ended = tasks.join_next() => bail!("a task has ended: {ended:?}"),
+        // Checking a large policy takes many seconds. It occupies this thread and not the tasks'
+        // worker, which must announce a takeover at once.
+        () = policy.run(arguments.custom_resources) => bail!("the policy's task has ended"),
     }
     tasks.shutdown().await;
     // The kubelet stops a sidecar right after the member, whose last updates may still be

@@ -23,6 +23,7 @@ use std::{
     io::{self, Write},
     process::ExitCode,
 };
+use tokio::runtime::Builder;
 use tracing_subscriber::EnvFilter;
 
 /// Runs Evergate on Kubernetes. The Helm chart calls these commands.
@@ -67,8 +68,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn run(arguments: Arguments) -> anyhow::Result<()> {
+fn run(arguments: Arguments) -> anyhow::Result<()> {
     // The client reports each failed request, which `api` sums up in one line.
     let filter = EnvFilter::try_new(format!("kube=off,{}", arguments.log))?;
     tracing_subscriber::fmt()
@@ -77,7 +77,16 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         .with_ansi(false)
         .with_target(false)
         .init();
-    match arguments.command {
+    let mut runtime = match arguments.command {
+        Command::Controller(_) => Builder::new_multi_thread(),
+        _ => Builder::new_current_thread(),
+    };
+    let runtime = runtime.worker_threads(1).enable_all().build()?;
+    runtime.block_on(execute(arguments.command))
+}
+
+async fn execute(command: Command) -> anyhow::Result<()> {
+    match command {
         Command::Credentials(arguments) => credentials::run(arguments).await,
         Command::Prepare(arguments) => membership::prepare::run(arguments).await,
         Command::Controller(arguments) => controller::run(arguments).await,

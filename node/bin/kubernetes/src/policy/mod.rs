@@ -291,9 +291,14 @@ impl PolicyReconciler {
     /// Makes new verdicts known to the log and to ConfigMaps.
     async fn publish(&self, term: &Term, verdicts: &[Verdict]) {
         let before = term.decision.as_ref().map_or(&[][..], |d| &d.verdicts);
+        let reasons = before.iter().filter_map(|verdict| match verdict {
+            Verdict::Rejected(rejection) => Some(&rejection.reason),
+            _ => None,
+        });
+        let logged = BTreeSet::from_iter(reasons);
         for (index, (source, verdict)) in term.sources.iter().zip(verdicts).enumerate() {
             if let Verdict::Rejected(Rejection { reason, .. }) = verdict
-                && !before.contains(verdict)
+                && !logged.contains(reason)
             {
                 let kind = source.object.kind.as_deref().unwrap_or_default();
                 log!(ObjectRefused, "{kind} {}: {reason}", source.name());
