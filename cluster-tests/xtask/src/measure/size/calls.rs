@@ -12,6 +12,9 @@ use evergate_cluster_tests::{Result, secs, until};
 use evergate_testkit::usage::Usage;
 use std::{thread::sleep, time::Instant};
 
+/// The outer addresses of all sites.
+const ADDRESSES: &str = "100.64.0.0/10";
+
 pub(super) fn measure(args: &Args, results: &mut Results) -> Vec<Line> {
     let sizes = &args.sites;
     let cases = Vec::from_iter(sizes.iter().map(|size| format!("calling {size} sites")));
@@ -23,22 +26,28 @@ pub(super) fn measure(args: &Args, results: &mut Results) -> Vec<Line> {
 fn round(size: u32, turn: &mut Turn<'_>) -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let host = lab.add_peer(1)?;
+    // The peer answers at each site's address, which is also that site's identity.
+    lab.ip(&host, &format!("route add local {ADDRESSES} dev lo"))?;
+    lab.ip(
+        "gw",
+        &format!("route add {ADDRESSES} via {}", Family::V4.outer(1)),
+    )?;
+    let secret = format!("[secrets.all]\nsecret = '{SECRET}'\n");
+    let file = format!(
+        "[limits]\n{}\n{secret}[connections.all]\nremote.id = 'gw.test'\n\
+         children.net.local_ts = ['10.128.0.0/9']\nchildren.net.remote_ts = ['10.10.2.0/24']\n",
+        Crowd::peers().limits
+    );
+    let mut peer = standalone(&lab, &host, &file)?;
     let site = |n| {
+        let (address, network) = (sites::address_of(n), sites::network_of(n));
         format!(
-            "[connections.site{n}]\nlocal.id = 'client-{n}.test'\nremote.id = 'gw.test'\n\
-             children.net.local_ts = ['{}']\nchildren.net.remote_ts = ['10.10.2.0/24']\n",
-            sites::network_of(n)
+            "[connections.site{n}]\nremote_addrs = ['{address}']\nremote.id = '{address}'\n\
+             local.id = 'gw.test'\nchildren.net.start_action = 'start'\n\
+             children.net.local_ts = ['10.10.2.0/24']\nchildren.net.remote_ts = ['{network}']\n"
         )
     };
-    let all: String = (0..size).map(site).collect();
-    let limits = Crowd::peers().limits;
-    let file = format!("[limits]\n{limits}\n[secrets.all]\nsecret = '{SECRET}'\n{all}");
-    let mut peer = standalone(&lab, &host, &file)?;
-    let calling = format!(
-        "remote_addrs = ['{}']\nchildren.net.start_action = 'start'\nencap",
-        Family::V4.outer(1)
-    );
-    let file = sites::tables(size, 0..0).replace("encap", &calling);
+    let file = secret + &String::from_iter((0..size).map(site));
     let mut hub = standalone(&lab, "gw", &file)?;
     for member in [&mut peer, &mut hub] {
         member.spawn(&[])?;

@@ -1,6 +1,7 @@
 //! Measures how costs grow up to the size of a large concentrator.
 
 mod calls;
+mod controller;
 mod people;
 mod recovery;
 mod sites;
@@ -30,7 +31,7 @@ pub(super) struct Args {
     /// Number of users with access rules; the soak has five logins for each
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(100..))]
     users: u32,
-    /// Number of rounds; the parts with users have one
+    /// Number of rounds; the controller and the parts with users have one
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// An earlier evergate binary, which is measured with up to 1,500 sites in the same rounds
@@ -48,6 +49,8 @@ enum Part {
     Recovery,
     /// The start of a member that initiates to all sites
     Calls,
+    /// The Kubernetes controller, with an object for each site
+    Controller,
     /// Clients that connect to three members at once, beside an established tunnel
     Storm,
     /// The withdrawal of one user while all are connected
@@ -68,6 +71,7 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
             Part::Sites => sites::measure(args, results)?,
             Part::Recovery => recovery::measure(args, results),
             Part::Calls => calls::measure(args, results),
+            Part::Controller => controller::measure(args, results),
             Part::Storm => storm::measure(args, results),
             Part::Withdrawal => people::withdrawal(args, results)?,
             Part::Soak => people::soak(args, results)?,

@@ -82,7 +82,7 @@ pub(super) fn measure(args: &Args, results: &mut Results) -> Result<Vec<Line>> {
             let baseline = match &line.own.figure[..] {
                 CHANGE_CPU | CHANGE_BYTES => Some((subject.case(FEW), 2.0)),
                 HANDSHAKE_CPU => Some((subject.case(SOME), 1.2)),
-                MEMORY_PER_SITE if subject != Subject::Charon => {
+                MEMORY_PER_SITE if subject != Subject::Charon && size <= args.sites[0] => {
                     Some((Subject::Charon.case(args.sites[0]), 0.5))
                 }
                 _ => None,
@@ -103,7 +103,7 @@ pub(super) fn network_of(client: u32) -> Ipv4Addr {
 }
 
 /// The outer address of a site that has a fixed one.
-fn address_of(client: u32) -> Ipv4Addr {
+pub(super) fn address_of(client: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(100, 64, 0, 1)) + client)
 }
 
