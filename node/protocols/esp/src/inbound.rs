@@ -24,6 +24,14 @@ pub enum EspOpenError {
     Padding,
 }
 
+/// An ESP packet that is authentic and decrypted, but may still be a replay.
+#[derive(Debug)]
+pub struct VerifiedPacket {
+    seq: u64,
+    /// The range of payload and trailer in the buffer.
+    text: Range<usize>,
+}
+
 /// The result of opening an ESP packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenedPacket {
@@ -136,6 +144,16 @@ impl InboundSa {
     /// # Errors
     /// See [`EspOpenError`].
     pub fn open(&self, packet: &mut [u8]) -> Result<OpenedPacket, EspOpenError> {
+        let verified = self.decrypt(packet)?;
+        self.accept(verified, packet)
+    }
+
+    /// The first half of [`Self::open`]: verifies and decrypts a packet in place. The window does
+    /// not move, so threads can decrypt packets in any order.
+    ///
+    /// # Errors
+    /// See [`EspOpenError`].
+    pub fn decrypt(&self, packet: &mut [u8]) -> Result<VerifiedPacket, EspOpenError> {
         let shape = self.key.lengths();
         let parsed = EspHeader::new(packet).filter(|parsed| parsed.spi == self.spi);
         let parsed = parsed.ok_or(EspOpenError::Malformed)?;
@@ -152,12 +170,29 @@ impl InboundSa {
         self.key
             .open(seq, &aad.associated(header), iv, sealed)
             .map_err(|_| EspOpenError::Integrity)?;
-        // Another thread may have accepted a duplicate meanwhile, so the window checks again.
+        Ok(VerifiedPacket {
+            seq,
+            text: head_len..head_len + text_len,
+        })
+    }
+
+    /// The second half of [`Self::open`]: marks a packet that this SA has decrypted as received.
+    ///
+    /// # Errors
+    /// See [`EspOpenError`].
+    pub fn accept(
+        &self,
+        VerifiedPacket { seq, text }: VerifiedPacket,
+        packet: &[u8],
+    ) -> Result<OpenedPacket, EspOpenError> {
+        let start = text.start;
+        let text = packet.get(text).ok_or(EspOpenError::Malformed)?;
+        // A duplicate may have been accepted meanwhile, so the window checks again.
         self.window.update(seq)?;
-        let (payload_len, next_header) = strip(&sealed[..text_len]).ok_or(EspOpenError::Padding)?;
+        let (payload_len, next_header) = strip(text).ok_or(EspOpenError::Padding)?;
         Ok(OpenedPacket {
             next_header,
-            payload: head_len..head_len + payload_len,
+            payload: start..start + payload_len,
             seq,
         })
     }

@@ -102,6 +102,14 @@ impl OutboundSa {
         ESP_HEADER_LEN + self.key.lengths().iv_len
     }
 
+    /// Bytes of an ESP packet of this SA behind an inner packet of this length: trailer and ICV.
+    pub fn tail_len(&self, inner_len: usize) -> usize {
+        let shape = self.key.lengths();
+        // As `next_multiple_of`, without a division.
+        let mask = alignment(shape.block) - 1;
+        ((inner_len + 2 + mask) & !mask) - inner_len + shape.icv_len
+    }
+
     /// Queues a reserved half-open range (`start` included, `end` excluded) after the existing
     /// ones. It may start beyond the end of the last one (a jump), but never before.
     ///
@@ -177,10 +185,8 @@ impl OutboundSa {
             .end
             .checked_sub(inner.start)
             .ok_or(EspSealError::NoRoom)?;
-        // As `next_multiple_of`, without a division.
-        let mask = alignment(shape.block) - 1;
-        let text_len = (inner_len + 2 + mask) & !mask;
-        let end = inner.start + text_len + shape.icv_len;
+        let end = inner.end + self.tail_len(inner_len);
+        let text_len = end - inner.start - shape.icv_len;
         let packet = buf.get_mut(start..end).ok_or(EspSealError::NoRoom)?;
 
         let (header, rest) = packet.split_at_mut(ESP_HEADER_LEN);
