@@ -29,6 +29,10 @@ evergate_catalog::limits! {
     pub(crate) const MISSED_ECHOES: u8 = 4;
 }
 
+/// Attempts after which a site counts as one that answers no probes. The first may come before
+/// either end has installed the Child SA.
+const FIRST_ATTEMPTS: u8 = 3;
+
 /// The sites, by the names of their connections.
 #[derive(Default)]
 pub(crate) struct Echoes(HashMap<String, Site>);
@@ -38,6 +42,8 @@ struct Site {
     /// The IKE SA, if it was visited in this round.
     record: Option<Arc<Record>>,
     sent: Option<Instant>,
+    /// The attempts to probe the site, up to 255.
+    attempts: u8,
     pending: Option<Pending>,
     answered: Option<Instant>,
     /// The probes in a row that were missed.
@@ -83,6 +89,14 @@ impl RealTraffic {
 }
 
 impl Site {
+    /// The time from one probe to the next, unless the site is in doubt.
+    fn pause(&self) -> Duration {
+        match self.answered.is_some() || self.attempts < FIRST_ATTEMPTS {
+            true => PROBE_AFTER,
+            false => ECHO_RETRY,
+        }
+    }
+
     /// The probes that a silent peer has missed say nothing of ESP. When the peer is back, the next
     /// probe decides.
     fn note_silence(&mut self, is_silent: bool) {
@@ -193,18 +207,15 @@ impl Echoes {
             .values_mut()
             .filter_map(|site| Some((site.record.take()?, site)));
         let due = visited.filter(|(_, site)| {
-            let pause = if site.answered.is_some() {
-                PROBE_AFTER
-            } else {
-                ECHO_RETRY
-            };
-            site.is_in_doubt || site.sent.is_none_or(|at| at.elapsed() >= pause)
+            site.is_in_doubt || site.sent.is_none_or(|at| at.elapsed() >= site.pause())
         });
         let (in_doubt, others): (Vec<_>, Vec<_>) = due.partition(|(_, site)| site.is_in_doubt);
         for mut due in [in_doubt, others] {
             due.sort_by_key(|(_, site)| (site.missed >= MISSED_ECHOES, site.sent));
             for (record, site) in due.into_iter().take(PROBES) {
-                let is_first = site.sent.replace(Instant::now()).is_none();
+                let is_first = site.answered.is_none() && site.attempts < FIRST_ATTEMPTS;
+                site.sent = Some(Instant::now());
+                site.attempts = site.attempts.saturating_add(1);
                 site.pending = record.children().iter().find_map(|child| {
                     probe(
                         node,
@@ -295,6 +306,21 @@ mod tests {
         }
         site.note(false, None, [0, 1], false);
         assert_eq!(site.missed, MISSED_ECHOES);
+    }
+
+    #[test]
+    fn one_lost_probe_does_not_leave_a_new_tunnel_unobserved_for_a_minute() {
+        let pause = |attempts, answered| {
+            let site = Site {
+                attempts,
+                answered,
+                ..Site::default()
+            };
+            site.pause()
+        };
+        assert_eq!(pause(1, None), PROBE_AFTER);
+        assert_eq!(pause(FIRST_ATTEMPTS, None), ECHO_RETRY);
+        assert_eq!(pause(FIRST_ATTEMPTS, Some(Instant::now())), PROBE_AFTER);
     }
 
     #[test]
