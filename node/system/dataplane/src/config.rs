@@ -32,6 +32,8 @@ pub struct PlaneConfig {
     /// Threads in each direction that packets are spread over, by flow; at least 1 and at most
     /// [`MAX_WORKERS`]: clamped.
     pub workers: usize,
+    /// Whether workers have helpers all the time, and not only while they are saturated. For tests.
+    pub always_spreads: bool,
 }
 
 evergate_catalog::limits! {
@@ -55,6 +57,7 @@ impl Default for PlaneConfig {
             fast_path: Vec::new(),
             fast_path_inner: Vec::new(),
             event_queue: 4096,
+            always_spreads: false,
             workers: std::thread::available_parallelism()
                 .map_or(1, |n| n.get().min(MAX_DEFAULT_WORKERS)),
         }

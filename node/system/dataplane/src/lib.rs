@@ -29,7 +29,7 @@ pub use config::{MAX_WORKERS, PlaneConfig};
 pub use contract::{
     Activation, Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation,
     FastPathObstacles, FastPathStatus, LastPackets, OuterEndpoints, PlaneError, PlaneEvent,
-    StandbyPlane, Totals,
+    StandbyPlane, ThreadLoad, Totals, WorkerLoad,
 };
 pub use directory::{
     Detour, Directory, Diversion, GatewayQueue, ListedChild, ListedTraffic, ReturnPaths, Via,
@@ -42,5 +42,5 @@ pub use tap::{
     CAPTURE_QUEUE, CAPTURE_QUEUE_BYTES, Capture, CaptureFilter, Frame, FrameNote, MAX_CAPTURES,
     TapSide,
 };
-pub use userspace::{FastPathPrograms, Userspace};
+pub use userspace::{FastPathPrograms, MAX_HELPERS, Userspace};
 pub use xfrm::Xfrm;

@@ -19,7 +19,7 @@ pub(crate) use error::refused;
 pub use event::PlaneEvent;
 pub use fast_path::{FastPathObstacles, FastPathStatus};
 pub use standby::{Activation, StandbyPlane};
-pub use stats::{ChildStats, LastPackets, Totals};
+pub use stats::{ChildStats, LastPackets, ThreadLoad, Totals, WorkerLoad};
 
 use crate::{
     Capture, CaptureFilter, Directory, Encryption, HeldPacket, Hold, HoldScope, OuterDatagram,

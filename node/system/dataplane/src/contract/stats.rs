@@ -84,4 +84,28 @@ pub struct Totals {
     pub preinstalled: usize,
     /// Packets that were dropped.
     pub drops: Drops,
+    /// The load of each worker. Empty if the kernel carries the packets.
+    pub workers: Vec<WorkerLoad>,
+}
+
+/// The times of a worker's two threads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WorkerLoad {
+    /// From the peers to the device.
+    pub inbound: ThreadLoad,
+    /// From the device to the peers.
+    pub outbound: ThreadLoad,
+}
+
+/// The times of a thread. All but `busy` are CPU times, and count only while it has helpers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ThreadLoad {
+    /// The time for which the thread has not waited for packets.
+    pub busy: Duration,
+    /// The time for reading packets and finding their Child SAs, which one thread does.
+    pub read: Duration,
+    /// The time for the cipher, which all threads share.
+    pub cipher: Duration,
+    /// The time for writing packets in order, which one thread does.
+    pub write: Duration,
 }

@@ -9,12 +9,13 @@ use crate::{
     stop::Stop,
     tap::Taps,
     userspace::{
-        batch_gate::{BatchGate, BatchGuard},
+        batch_gate::{BatchGate, BatchGuard, Progress},
         child::UserspaceChild,
         devices::Devices,
         direction::ThreadRole,
         early::EarlyEsp,
         fast_path::FastPath,
+        load::Loads,
         mailbox::Mailbox,
         path::PathMtuCache,
         sender_lock::Waiters,
@@ -52,6 +53,7 @@ pub(crate) struct PlaneContext {
     pub(super) traffic: ShardedCounters,
     /// The number of workers.
     pub(super) workers: usize,
+    pub(super) loads: Arc<Loads>,
     pub(super) control: IkeCounters,
     pub(super) events: PlaneEventSender,
     pub(super) tables: SaTables,
@@ -125,6 +127,11 @@ impl PlaneContext {
     /// Returns the guard to hold during a batch of packets.
     pub(crate) fn enter(&self, direction: ThreadRole, worker: usize) -> BatchGuard<'_> {
         self.batch_gate.enter(self.slot(direction, worker))
+    }
+
+    /// The count of a thread's batches that are not written yet.
+    pub(super) fn progress(&self, direction: ThreadRole, worker: usize) -> &Progress {
+        self.batch_gate.progress(self.slot(direction, worker))
     }
 
     pub(super) fn slot(&self, direction: ThreadRole, worker: usize) -> usize {

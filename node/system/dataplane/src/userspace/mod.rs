@@ -1,7 +1,8 @@
 //! The data plane in user space: a TUN device, sockets, and two threads per worker between them.
 //!
 //! [`tx`] carries packets from the device to peers, [`rx`] from peers to the device, and [`tcp`]
-//! has the connections of RFC 9329. All of them work on the state in [`context`].
+//! has the connections of RFC 9329. All of them work on the state in [`context`]. A saturated
+//! thread gets helpers from [`load`].
 
 mod batch_gate;
 pub(crate) mod child;
@@ -11,9 +12,11 @@ mod direction;
 mod early;
 mod fast_path;
 mod iptfs;
+mod load;
 mod mailbox;
 mod path;
 mod per_cpu;
+mod pipeline;
 mod reserve;
 mod rx;
 mod sender_lock;
@@ -28,6 +31,7 @@ mod virtio;
 mod wesp;
 
 pub use fast_path::FastPathPrograms;
+pub use load::MAX_HELPERS;
 
 use self::{
     batch_gate::BatchGate,
@@ -35,6 +39,7 @@ use self::{
     devices::Devices,
     direction::ThreadRole,
     fast_path::{FastPath, FastPathWatch},
+    load::Loads,
     mailbox::Mailbox,
     path::PathMtuCache,
     rx::RxWorker,
@@ -156,6 +161,7 @@ impl Userspace {
         let hold_budget = HoldBudget::new(Arc::clone(traffic.others()));
         let shared = Arc::new(PlaneContext {
             devices: Devices::open(&config, workers)?,
+            loads: Arc::new(Loads::new(workers, config.always_spreads)),
             config,
             tun,
             fragments_out: Mutex::default(),
@@ -202,7 +208,7 @@ impl Userspace {
             plane.spawn_named("evergate-xdp", move || watch.run())?;
         }
         for worker in 0..workers {
-            let outbound = TxWorker::new(Arc::clone(&plane.shared), worker);
+            let outbound = TxWorker::new(Arc::clone(&plane.shared), ThreadRole::Out, worker);
             plane.spawn(ThreadRole::Out, worker, move || outbound.run())?;
             let inbound = RxWorker::new(Arc::clone(&plane.shared), worker);
             plane.spawn(ThreadRole::In, worker, move || inbound.run())?;
@@ -407,6 +413,7 @@ impl DataPlane for Userspace {
             preinstalled: self.shared.tables.preinstalled(),
             tcp_connections: self.shared.tcp.count(),
             drops: traffic.drops.and_guarded(self.guard.lock().drops()),
+            workers: self.shared.loads.totals(),
             ..traffic
         }
     }

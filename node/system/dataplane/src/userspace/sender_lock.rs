@@ -1,15 +1,16 @@
-//! The sender lock: one worker at a time sends on a Child SA, from taking its first sequence number
-//! until its packets are transmitted.
+//! The sender lock: one worker at a time takes sequence numbers of a Child SA for its batch.
 //!
-//! Several workers could safely take numbers at once, but whole batches would then leave out of
-//! order. Peers with a replay window of 32 packets would drop the overtaken ones.
+//! Batches must leave in the order of their numbers, or peers with a replay window of 32 packets
+//! would drop the overtaken ones. The lock therefore names the last batch that has used the SA. The
+//! next worker seals its own batch meanwhile, but sends it only after that one. A worker releases
+//! all locks of a batch together, so no two batches wait for each other.
 
 use crate::userspace::child::UserspaceChild;
 use evergate_sync::{Condvar, Mutex};
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -19,10 +20,22 @@ const WANTED: u8 = 0x80;
 /// Wait timeout, which bounds the cost of a missed wake-up. Transmitting a batch takes less.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
-/// A Child SA's sender lock: the holder's worker number plus one (zero if free), and whether
-/// another worker is waiting.
+/// A batch of a worker's outbound thread; see [`Progress`](super::batch_gate::Progress).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchId {
+    pub(crate) worker: usize,
+    pub(crate) number: u64,
+}
+
+/// A Child SA's sender lock.
 #[derive(Debug, Default)]
-pub(crate) struct SenderLock(AtomicU8);
+pub(crate) struct SenderLock {
+    /// The holder's worker number plus one (zero if free), and whether another worker is waiting.
+    state: AtomicU8,
+    /// The worker and the number of the last batch. Only the holder uses them.
+    last_worker: AtomicU8,
+    last_number: AtomicU64,
+}
 
 impl SenderLock {
     /// Tries to take the lock and returns whether it succeeded. Waiting workers have priority.
@@ -34,24 +47,26 @@ impl SenderLock {
             _ => None,
         };
         let before = self
-            .0
+            .state
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, free);
         before.is_ok_and(|before| before & !WANTED == 0)
     }
 
     fn is(&self, me: u8) -> bool {
-        self.0.load(Ordering::Relaxed) & !WANTED == me
+        self.state.load(Ordering::Relaxed) & !WANTED == me
     }
 
     fn release(&self) {
-        self.0.fetch_and(WANTED, Ordering::Release);
+        self.state.fetch_and(WANTED, Ordering::Release);
     }
 }
 
-/// The sender locks that a worker holds until its batch is transmitted.
+/// The sender locks that a worker holds until its batch is complete.
 pub(crate) struct HeldSenderLocks {
     me: u8,
     children: Vec<Arc<UserspaceChild>>,
+    /// The last batch of each other worker that has used one of these Child SAs.
+    earlier: Vec<BatchId>,
 }
 
 /// Lets workers wait for each other.
@@ -76,6 +91,7 @@ impl HeldSenderLocks {
         Self {
             me,
             children: Vec::new(),
+            earlier: Vec::new(),
         }
     }
 
@@ -87,7 +103,7 @@ impl HeldSenderLocks {
         }
         let claimed = child.sender.claim(self.me, false);
         if claimed {
-            self.children.push(Arc::clone(child));
+            self.keep(child);
         }
         claimed
     }
@@ -97,21 +113,45 @@ impl HeldSenderLocks {
         debug_assert!(self.children.is_empty());
         waiters.count.fetch_add(1, Ordering::AcqRel);
         let mut lock = waiters.lock.lock();
-        loop {
-            // Other workers may have waited longer, so they go first.
+        // Workers that have waited longer go first.
+        let mut has_waited = false;
+        while !child.sender.claim(self.me, has_waited) {
             lock = waiters.released.wait_timeout(lock, LOOK_AGAIN).0;
-            if child.sender.claim(self.me, true) {
-                break;
-            }
+            has_waited = true;
         }
         drop(lock);
         waiters.count.fetch_sub(1, Ordering::AcqRel);
-        self.children.push(Arc::clone(child));
+        self.keep(child);
     }
 
-    /// Releases all locks once the packets are transmitted.
-    pub(crate) fn release(&mut self, waiters: &Waiters) {
+    fn keep(&mut self, child: &Arc<UserspaceChild>) {
+        self.children.push(Arc::clone(child));
+        let last = child.sender.last_worker.load(Ordering::Relaxed);
+        if last == 0 || last == self.me {
+            return;
+        }
+        let worker = usize::from(last - 1);
+        let number = child.sender.last_number.load(Ordering::Relaxed);
+        match self.earlier.iter_mut().find(|b| b.worker == worker) {
+            Some(batch) => batch.number = batch.number.max(number),
+            None => self.earlier.push(BatchId { worker, number }),
+        }
+    }
+
+    /// The batches that must be sent before one with these Child SAs.
+    pub(crate) fn earlier(&self) -> &[BatchId] {
+        &self.earlier
+    }
+
+    /// Releases all locks. `batch` is the number of the last batch with packets under these locks,
+    /// if there is one.
+    pub(crate) fn release(&mut self, batch: Option<u64>, waiters: &Waiters) {
+        self.earlier.clear();
         for child in self.children.drain(..) {
+            if let Some(number) = batch {
+                child.sender.last_worker.store(self.me, Ordering::Relaxed);
+                child.sender.last_number.store(number, Ordering::Relaxed);
+            }
             child.sender.release();
         }
         if waiters.any() {
@@ -146,12 +186,31 @@ mod tests {
                         assert_eq!(at_it.fetch_add(1, Ordering::SeqCst), 0);
                         std::thread::yield_now();
                         at_it.fetch_sub(1, Ordering::SeqCst);
-                        claims.release(waiters);
+                        claims.release(None, waiters);
                     }
                 });
             }
         });
         assert!(child.sender.claim(1, true));
+    }
+
+    #[test]
+    fn a_batch_follows_the_last_one_of_another_worker_with_its_child_sa() {
+        let waiters = Waiters::default();
+        let child = Arc::new(UserspaceChild::new(&child_sa(0x1000)).unwrap());
+        let turn = |worker, batch| {
+            let mut claims = HeldSenderLocks::new(worker);
+            assert!(claims.claim(&child));
+            let earlier = claims.earlier().iter().map(|b| (b.worker, b.number));
+            let earlier: Vec<_> = earlier.collect();
+            claims.release(batch, &waiters);
+            earlier
+        };
+        assert_eq!(turn(0, Some(7)), []);
+        assert_eq!(turn(0, Some(8)), [], "its own batches are in order");
+        assert_eq!(turn(1, None), [(0, 8)]);
+        assert_eq!(turn(2, Some(3)), [(0, 8)], "worker 1 had no packet");
+        assert_eq!(turn(0, None), [(2, 3)]);
     }
 
     #[test]

@@ -367,6 +367,7 @@ impl DataPlane for Xfrm {
             keepalives_out: control.keepalives_out.get(),
             tcp_connections: 0,
             preinstalled: 0,
+            workers: Vec::new(),
             drops: counts.and_guarded(self.guard.lock().drops()),
         }
     }

@@ -96,8 +96,10 @@ const HOSTS: [[&str; 2]; 2] = [
 
 impl Sites {
     /// The inner interfaces appear after the planes have started.
-    fn start(case: Case) -> Self {
+    fn start(case: Case, always_spreads: bool) -> Self {
         let pair = Pair::with(PlaneConfig {
+            workers: 2,
+            always_spreads,
             fast_path_inner: vec!["lan".into()],
             ..config(&["wire"])
         });
@@ -162,8 +164,12 @@ impl Sites {
 #[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn hosts_behind_inner_interfaces_reach_each_other_without_the_kernel() {
     as_root(|| {
-        for case in [Case::PLAIN, Case::IN_UDP] {
-            let sites = Sites::start(case);
+        for (case, has_helpers) in [
+            (Case::PLAIN, false),
+            (Case::IN_UDP, false),
+            (Case::PLAIN, true),
+        ] {
+            let sites = Sites::start(case, has_helpers);
             for (family, [_, server]) in HOSTS.into_iter().enumerate() {
                 let (near, far) = sites.sockets(family);
                 exchange(&near, &far, 100);
@@ -193,7 +199,7 @@ fn hosts_behind_inner_interfaces_reach_each_other_without_the_kernel() {
 #[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn the_kernel_gets_what_its_firewall_must_see() {
     as_root(|| {
-        let sites = Sites::start(Case::IN_UDP);
+        let sites = Sites::start(Case::IN_UDP, false);
         let b = &sites.pair.b;
         eventually("the fast path", || sites.bypasses());
 
@@ -222,8 +228,18 @@ fn the_kernel_gets_what_its_firewall_must_see() {
 #[test]
 #[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn a_capture_has_the_packets_of_both_sides() {
+    capture_both_sides(false);
+}
+
+#[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
+fn a_capture_has_the_packets_that_helpers_handle() {
+    capture_both_sides(true);
+}
+
+fn capture_both_sides(has_helpers: bool) {
     as_root(|| {
-        let sites = Sites::start(Case::IN_UDP);
+        let sites = Sites::start(Case::IN_UDP, has_helpers);
         let filter = CaptureFilter {
             children: [0x1000].into(),
             ike: HashSet::new(),

@@ -95,6 +95,15 @@ impl Pair {
         Self::with(PlaneConfig::default())
     }
 
+    /// With two workers, which have helpers from their second batch on, or only while saturated.
+    pub(crate) fn spreading(always_spreads: bool) -> Self {
+        Self::with(PlaneConfig {
+            workers: 2,
+            always_spreads,
+            ..PlaneConfig::default()
+        })
+    }
+
     pub(crate) fn with(config: PlaneConfig) -> Self {
         let a = inside(1);
         let b = inside(2);

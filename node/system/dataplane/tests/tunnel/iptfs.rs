@@ -65,8 +65,12 @@ fn packets_of_any_size_pass_a_narrow_tunnel() {
             packet_size: 400,
             ..IptfsSettings::default()
         };
-        for case in [Case::PLAIN, Case::IN_UDP] {
-            let pair = Pair::new();
+        for (case, has_helpers) in [
+            (Case::PLAIN, false),
+            (Case::IN_UDP, false),
+            (Case::PLAIN, true),
+        ] {
+            let pair = Pair::spreading(has_helpers);
             connect(&pair, case, 0x1000, narrow);
             let (a, b) = sockets(&pair);
             discover(&a, true);

@@ -9,6 +9,7 @@ mod gateways;
 mod guard;
 mod handover;
 mod headers;
+mod helpers;
 mod iptfs;
 mod packets;
 mod policy;

@@ -76,7 +76,8 @@ fn streams_arrive_whole_in_few_large_packets() {
             .flat_map(|case| [(case, false), (case, true)])
         {
             let case = Case { outer_v6, ..case };
-            let pair = Pair::new();
+            // Each carrier once with helpers, and once without.
+            let pair = Pair::spreading(outer_v6 == case.encapsulated);
             ample(&pair, 0x1000, case);
             for (a, b) in [("10.1.0.1", "10.2.0.1"), ("fd01::1", "fd02::1")] {
                 let (client, server) = connect(&pair.a, &pair.b, a, b);

@@ -26,8 +26,17 @@ fn connect(pair: &Pair, spi: u32, case: Case, wrapped: [bool; 2]) {
 
 #[test]
 fn every_carrier_carries_both_families_both_ways() {
-    privileged(|| {
-        let pair = Pair::new();
+    carry_all(false);
+}
+
+#[test]
+fn so_it_does_with_helpers() {
+    carry_all(true);
+}
+
+fn carry_all(has_helpers: bool) {
+    privileged(move || {
+        let pair = Pair::spreading(has_helpers);
         let a = &pair.a.host;
         let b = &pair.b.host;
         let a4 = a.udp("10.1.0.1:0");

@@ -13,9 +13,10 @@ const FLOWS: u16 = 16;
 const BURSTS: u32 = 30;
 const BURST: u32 = 16;
 
-fn several() -> Pair {
+fn several(always_spreads: bool) -> Pair {
     Pair::with(PlaneConfig {
         workers: WORKERS,
+        always_spreads,
         ..PlaneConfig::default()
     })
 }
@@ -136,8 +137,11 @@ fn the_queues_of_the_fast_path_are_spread_over_the_workers() {
 #[test]
 fn flows_are_spread_and_none_is_reordered() {
     privileged(|| {
-        for case in [Case::PLAIN, Case::IN_UDP] {
-            let pair = several();
+        for (case, has_helpers) in [Case::PLAIN, Case::IN_UDP]
+            .into_iter()
+            .flat_map(|case| [(case, false), (case, true)])
+        {
+            let pair = several(has_helpers);
             // All flows share one Child SA with the smallest window, which detects any packet
             // overtaken by 64 others.
             for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {

@@ -10,7 +10,7 @@ use crate::{
         child::UserspaceChild,
         context::{BatchTime, PlaneContext},
         direction::ThreadRole,
-        fast_path::{ETHERNET, FastPath, Forwarder, OuterHeader, Side},
+        fast_path::{ETHERNET, Forwarder, OuterHeader, Side},
     },
 };
 use evergate_esp::{AHEAD, spi_of};
@@ -28,13 +28,13 @@ impl RxWorker {
             for mut frames in port.receive(self.worker, Side::Outer) {
                 self.overrun(frames.newly_lost());
                 inflow = inflow.max(Inflow::of_ring(frames.count()));
-                self.frames((shared, fast_path), &mut frames);
+                self.frames(shared, &mut frames);
             }
         }
         inflow
     }
 
-    fn frames(&mut self, (shared, fast_path): (&PlaneContext, &FastPath), frames: &mut Frames<'_>) {
+    fn frames(&mut self, shared: &PlaneContext, frames: &mut Frames<'_>) {
         let holds = shared.enter(ThreadRole::In, self.worker);
         self.drain_inbox(&holds);
         let mut packets = SmallVec::<[(OuterHeader, &mut [u8]); RING_BATCH]>::new();
@@ -56,6 +56,7 @@ impl RxWorker {
         let mut rx =
             RxContext::new(shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
         rx.forwarder = Some(&mut self.forwarder);
+        rx.submitter = self.spreading.submitter(shared, true);
         let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for (header, esp) in packets {
             let meta = RecvMeta {
@@ -70,12 +71,17 @@ impl RxWorker {
             };
             rx.process(kind, &meta, esp, &mut tun_writer);
         }
-        rx.wake_others();
-        drop(rx);
+        rx.finish();
         self.writer_buffers = tun_writer.finish(shared);
+        flush(shared, self.worker, &mut self.forwarder);
+    }
+}
+
+/// Sends the packets that the forwarder has taken.
+pub(super) fn flush(shared: &PlaneContext, worker: usize, forwarder: &mut Forwarder) {
+    if let Some(fast_path) = &shared.fast_path {
         let by_kernel = |child: &UserspaceChild, packet: &[u8]| deliver(shared, child, packet);
-        self.forwarder
-            .flush((shared, fast_path), self.worker, by_kernel);
+        forwarder.flush((shared, fast_path), worker, by_kernel);
     }
 }
 

@@ -83,6 +83,7 @@ impl RxWorker {
         shared.mailboxes[self.worker].take(&mut self.handed);
         self.drain_inbox(&holds);
         let mut rx = RxContext::new(&shared, &mut self.limit, &self.clock, &holds);
+        rx.submitter = self.spreading.submitter(&shared, false);
         let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for (arrival, packet) in self.handed.iter_mut() {
             let meta = RecvMeta {
@@ -93,6 +94,7 @@ impl RxWorker {
             };
             rx.process(arrival.kind, &meta, packet, &mut tun_writer);
         }
+        rx.finish();
         self.writer_buffers = tun_writer.finish(&shared);
     }
 }

@@ -1,25 +1,31 @@
 //! Opens ESP packets, and checks their content against the Child SA (RFC 4301 §5.2).
 
 use super::{
-    RecvMeta, fragments,
+    RecvMeta, RxVerdict,
+    fast_path::forward,
+    fragments,
     tun_writer::{TunWriter, deliver},
 };
 use crate::{
-    DropReason, PlaneEvent,
-    tap::{MaybeTapped, Tapped},
+    DatagramKind, DropReason, PlaneEvent, Via,
+    tap::{MaybeTapped, PendingFrame, Tapped},
     userspace::{
         child::UserspaceChild,
         context::{BatchTime, PlaneContext},
+        fast_path::Forwarder,
         tx::query_path_mtu,
     },
 };
 use evergate_esp::{
-    EspOpenError, icmp, mss,
+    EspOpenError, VerifiedPacket, icmp, mss,
     packet::{self, InnerPacket},
     protocol, transport, tunnel,
 };
 use evergate_model::{Transport, rights::Way};
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 /// A Child SA that was looked up in this batch.
 #[derive(Clone)]
@@ -27,6 +33,90 @@ pub(super) struct CachedChild {
     pub(super) child: Arc<UserspaceChild>,
     /// The peer's address as seen in this batch.
     pub(super) remote: Option<SocketAddr>,
+}
+
+impl CachedChild {
+    pub(super) fn new(child: Arc<UserspaceChild>) -> Self {
+        Self {
+            child,
+            remote: None,
+        }
+    }
+}
+
+/// Context for the ESP packets of a batch once they are decrypted. They must come in the order of
+/// their arrival.
+pub(super) struct Receiver<'a> {
+    pub(super) shared: &'a PlaneContext,
+    pub(super) clock: &'a BatchTime,
+    pub(super) tapped: &'a Option<Tapped>,
+    /// Set for packets from the fast path, whose content may leave by the fast path too.
+    pub(super) forwarder: Option<&'a mut Forwarder>,
+}
+
+impl Receiver<'_> {
+    /// Checks and delivers the content of a packet, or counts the packet as dropped. `captured` is
+    /// the copy from before [`decrypt`].
+    #[inline]
+    pub(super) fn receive<'p>(
+        &mut self,
+        last: &mut CachedChild,
+        (kind, meta): (DatagramKind, &RecvMeta),
+        decrypted: Result<(VerifiedPacket, &'p mut [u8]), DropReason>,
+        captured: Option<PendingFrame>,
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
+        let Self {
+            shared,
+            clock,
+            tapped,
+            ..
+        } = *self;
+        // A successor may be accepting the same packets, or the SA may have been withdrawn.
+        let opened = match last.child.gate.is_open(clock.boot) {
+            true => {
+                decrypted.and_then(|esp| open(shared, last, clock, meta, kind.transport(), esp))
+            }
+            false => Err(DropReason::NoLease),
+        };
+        if let Some(captured) = captured {
+            captured.opened(tapped.as_ref(), opened.as_ref().err().copied());
+        }
+        let child = &last.child;
+        let content = match opened {
+            Ok(content) => content,
+            Err(reason) => {
+                child.dropped(reason, &shared.traffic);
+                return match reason {
+                    DropReason::NotAuthentic
+                    | DropReason::MalformedOuter
+                    | DropReason::WespMismatch => RxVerdict::Invalid,
+                    _ => RxVerdict::Inconclusive,
+                };
+            }
+        };
+        if child.confirm_by_peer() {
+            shared.tables.promote(child);
+        }
+        let via = Via::number(meta.via);
+        if child.via.load(Ordering::Relaxed) != via {
+            child.via.store(via, Ordering::Relaxed);
+            shared.directory.note_arrival(child.spi_in, meta.via);
+        }
+        let forwarder = self.forwarder.as_deref_mut();
+        if let Some(packet) = forward(forwarder, (shared, clock), child, &content) {
+            tapped.clear(child.spi_in, false, packet, None);
+            return RxVerdict::Authentic;
+        }
+        let delivery = Delivery {
+            shared,
+            child,
+            clock,
+            tapped,
+        };
+        delivery.deliver(content, tun_writer);
+        RxVerdict::Authentic
+    }
 }
 
 /// The decrypted content of an ESP packet.
@@ -72,26 +162,37 @@ impl Delivery<'_> {
     }
 }
 
-/// Opens a packet and returns its content, ready for the kernel.
-pub(super) fn open<'p>(
+/// Verifies and decrypts a packet in place. Changes nothing else, so any thread may do it.
+pub(super) fn decrypt(
+    child: &UserspaceChild,
+    packet: &mut [u8],
+) -> Result<VerifiedPacket, DropReason> {
+    child.inbound.decrypt(packet).map_err(drop_reason)
+}
+
+fn drop_reason(error: EspOpenError) -> DropReason {
+    match error {
+        EspOpenError::Malformed => DropReason::MalformedOuter,
+        EspOpenError::Replayed(_) => DropReason::Replay,
+        EspOpenError::Integrity => DropReason::NotAuthentic,
+        EspOpenError::Padding => DropReason::MalformedPayload,
+    }
+}
+
+/// Accepts a decrypted packet and returns its content, ready for the kernel.
+fn open<'p>(
     shared: &PlaneContext,
     last: &mut CachedChild,
     clock: &BatchTime,
     meta: &RecvMeta,
     by: Option<Transport>,
-    packet: &'p mut [u8],
+    (verified, packet): (VerifiedPacket, &'p mut [u8]),
 ) -> Result<Decrypted<'p>, DropReason> {
     let child = &last.child;
-    // A successor may be accepting the same packets, or the SA may have been withdrawn.
-    if !child.gate.is_open(clock.boot) {
-        return Err(DropReason::NoLease);
-    }
-    let opened = child.inbound.open(packet).map_err(|e| match e {
-        EspOpenError::Malformed => DropReason::MalformedOuter,
-        EspOpenError::Replayed(_) => DropReason::Replay,
-        EspOpenError::Integrity => DropReason::NotAuthentic,
-        EspOpenError::Padding => DropReason::MalformedPayload,
-    })?;
+    let opened = child
+        .inbound
+        .accept(verified, packet)
+        .map_err(drop_reason)?;
     child.last_inbound.set(clock.unix_ms);
     child.activity.mark();
     if let Some(transport) = by

@@ -10,6 +10,7 @@ mod handoff;
 mod inner;
 mod moderation;
 mod outer;
+mod spread;
 pub(super) mod tun_writer;
 
 pub(crate) use outer::{RecvMeta, RxContext, RxVerdict};
@@ -30,6 +31,7 @@ use crate::{
 use evergate_esp::{AHEAD, spi_of};
 use moderation::Inflow;
 use outer::ipv4_header_len;
+use spread::Spreading;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
@@ -56,6 +58,7 @@ pub(crate) struct RxWorker {
     forwarder: Forwarder,
     /// Holds the packets of a batch that were put together from IP-TFS fragments.
     joined: Vec<u8>,
+    spreading: Spreading,
     limit: EventRateLimit,
     /// Apart from `limit`, which a flood of unknown SPIs uses up.
     too_big_limit: EventRateLimit,
@@ -73,6 +76,7 @@ impl RxWorker {
             writer_buffers: TunWriterBuffers::default(),
             forwarder: Forwarder::default(),
             joined: vec![0; JOINED_ROOM],
+            spreading: Spreading::new(&shared, worker),
             limit: EventRateLimit::share(shared.workers),
             too_big_limit: EventRateLimit::new(),
             swept: clock.instant,
@@ -102,7 +106,7 @@ impl RxWorker {
                 .as_ref()
                 .map(|f| f.poll_of(self.worker, Side::Outer)),
         );
-        while let Some(ready) = shared.wait(&fds, sweep()) {
+        while let Some(ready) = shared.wait(&fds, sweep().or(self.spreading.timeout())) {
             let ready = ready & ordinary;
             self.clock = shared.clock();
             if self.worker == 0 {
@@ -131,6 +135,7 @@ impl RxWorker {
             if self.worker == 0 {
                 self.sweep();
             }
+            self.spreading.worked(&shared, self.clock.instant);
             inflow.pause();
         }
     }
@@ -187,6 +192,7 @@ impl RxWorker {
         look_ahead(&shared, socket, self.batch.peek());
         let mut rx =
             RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
+        rx.submitter = self.spreading.submitter(&shared, false);
         let mut tun_writer = self.writer_buffers.take(&mut self.joined);
         for (received, bytes) in self.batch.arrived() {
             let meta = recv_meta(socket, &received);
@@ -197,7 +203,7 @@ impl RxWorker {
                 rx.datagram(socket, &meta, datagram, &mut tun_writer);
             }
         }
-        rx.wake_others();
+        rx.finish();
         self.writer_buffers = tun_writer.finish(&shared);
         self.overrun(socket.newly_lost(&self.batch));
         messages

@@ -1,9 +1,9 @@
 //! Dispatches each received datagram to a hold, to IKE, or to its Child SA.
 
 use super::{
-    fast_path::forward,
     handoff::Reader,
-    inner::{CachedChild, Delivery, open},
+    inner::{CachedChild, Receiver, decrypt},
+    spread::Submitter,
     tun_writer::TunWriter,
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 use evergate_esp::{spi_of, udp};
 use evergate_model::{Endpoints, Transport};
 use evergate_tasks::contain;
-use std::{net::SocketAddr, sync::atomic::Ordering};
+use std::net::SocketAddr;
 
 /// The addresses and traffic class of a received outer packet.
 #[derive(Clone, Copy)]
@@ -57,6 +57,8 @@ pub(crate) struct RxContext<'a> {
     pub(super) forwarder: Option<&'a mut Forwarder>,
     /// Set while packets may be for other workers.
     pub(super) reader: Option<Reader>,
+    /// Set while helpers decrypt and deliver the packets.
+    pub(super) submitter: Option<Submitter<'a>>,
     /// Whether the packets were fed, and so must not be relayed.
     pub(super) is_fed: bool,
 }
@@ -88,6 +90,7 @@ impl<'a> RxContext<'a> {
             last: None,
             forwarder: None,
             reader: None,
+            submitter: None,
             is_fed: false,
         }
     }
@@ -229,58 +232,34 @@ impl<'a> RxContext<'a> {
             return RxVerdict::Invalid;
         };
         let ends = (meta.local, meta.remote);
-        let closed = self
+        let captured = self
             .tapped
             .before_opening(spi, ends, meta.traffic_class, kind, packet);
-        let opened = wesp::unwrapped(&last.child, wrapper, packet)
-            .and_then(|esp| open(shared, last, self.clock, meta, kind.transport(), esp));
-        if let Some(closed) = closed {
-            closed.opened(self.tapped.as_ref(), opened.as_ref().err().copied());
+        let esp = wesp::unwrapped(&last.child, wrapper, packet);
+        if let (Some(submitter), Ok(esp)) = (&mut self.submitter, &esp) {
+            submitter.put(&last.child, (kind, meta), esp, captured);
+            return RxVerdict::Inconclusive;
         }
-        match opened {
-            Ok(content) => {
-                if last.child.confirm_by_peer() {
-                    shared.tables.promote(&last.child);
-                }
-                let via = Via::number(meta.via);
-                if last.child.via.load(Ordering::Relaxed) != via {
-                    last.child.via.store(via, Ordering::Relaxed);
-                    shared.directory.note_arrival(spi, meta.via);
-                }
-                let forwarder = self.forwarder.as_deref_mut();
-                if let Some(packet) =
-                    forward(forwarder, (shared, self.clock), &last.child, &content)
-                {
-                    self.tapped.clear(spi, false, packet, None);
-                    return RxVerdict::Authentic;
-                }
-                let delivery = Delivery {
-                    shared,
-                    child: &last.child,
-                    clock: self.clock,
-                    tapped: &self.tapped,
-                };
-                delivery.deliver(content, tun_writer);
-                RxVerdict::Authentic
-            }
-            Err(reason) => {
-                last.child.dropped(reason, &shared.traffic);
-                match reason {
-                    DropReason::NotAuthentic
-                    | DropReason::MalformedOuter
-                    | DropReason::WespMismatch => RxVerdict::Invalid,
-                    _ => RxVerdict::Inconclusive,
-                }
-            }
+        let decrypted = esp.and_then(|esp| Ok((decrypt(&last.child, esp)?, esp)));
+        let mut receiver = Receiver {
+            shared,
+            clock: self.clock,
+            tapped: &self.tapped,
+            forwarder: self.forwarder.as_deref_mut(),
+        };
+        receiver.receive(last, (kind, meta), decrypted, captured, tun_writer)
+    }
+
+    /// Ends the batch: hands its packets to the other workers and to the helpers.
+    pub(super) fn finish(mut self) {
+        self.wake_others();
+        if let Some(submitter) = &mut self.submitter {
+            submitter.submit();
         }
     }
 
     pub(super) fn find(&self, spi: u32) -> Option<CachedChild> {
-        let child = self.shared.tables.inbound(spi);
-        child.map(|child| CachedChild {
-            child,
-            remote: None,
-        })
+        self.shared.tables.inbound(spi).map(CachedChild::new)
     }
 
     fn unknown(&mut self, spi: u32, meta: &RecvMeta, datagram: impl FnOnce() -> OuterDatagram) {

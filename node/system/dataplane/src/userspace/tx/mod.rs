@@ -24,6 +24,8 @@ use crate::{
         direction::ThreadRole,
         fast_path::Side,
         iptfs::Carried,
+        load::Spreader,
+        pipeline::{Batch, Pipeline},
         sender_lock::HeldSenderLocks,
         steering::DeviceRole,
         tun::Tun,
@@ -43,7 +45,6 @@ use evergate_esp::{
     protocol,
     segment::{self, GsoKind, Segments},
     transport,
-    wesp::{self, Carrier},
 };
 use evergate_model::{Lane, rights::Way};
 use evergate_tasks::contain;
@@ -61,14 +62,15 @@ const MIN_MTU_V6: usize = 1280;
 /// The thread that reads a queue of the TUN device.
 pub(crate) struct TxWorker {
     shared: Arc<PlaneContext>,
+    /// [`ThreadRole::Out`] or [`ThreadRole::Pacer`].
+    role: ThreadRole,
     worker: usize,
     /// The packets that were read.
     tun_reader: TunReader,
     tx_batch: TxBatch,
     aggregator: Aggregator,
     sender_locks: HeldSenderLocks,
-    /// A full batch was sent under the current claims: waiting workers are due a turn.
-    should_yield: bool,
+    spreader: Spreader<TxBatch>,
     /// The lane of the packets being processed.
     lane: Lane,
     /// Whether those packets were fed, and so must not be relayed.
@@ -97,19 +99,20 @@ struct TxRoute {
 }
 
 impl TxWorker {
-    pub(crate) fn new(shared: Arc<PlaneContext>, worker: usize) -> Self {
+    pub(crate) fn new(shared: Arc<PlaneContext>, role: ThreadRole, worker: usize) -> Self {
         let clock = shared.clock();
         Self {
             tun_reader: TunReader::new(),
-            tx_batch: TxBatch::new(),
+            tx_batch: TxBatch::default(),
             aggregator: Aggregator::default(),
             sender_locks: HeldSenderLocks::new(worker),
-            should_yield: false,
+            spreader: Spreader::new(&shared.loads, ThreadRole::Out, worker),
             lane: Lane::default(),
             is_fed: false,
             limit: EventRateLimit::share(shared.workers),
             clock,
             tapped: None,
+            role,
             worker,
             shared,
         }
@@ -131,16 +134,24 @@ impl TxWorker {
                 .as_ref()
                 .map(|f| f.poll_of(self.worker, Side::Inner)),
         );
-        while let Some(ready) = shared.wait(&fds, None) {
+        while let Some(ready) = shared.wait(&fds, self.spreader.timeout()) {
             self.clock = shared.clock();
             // The inbox is the third descriptor.
             if self.worker == 0 && ready & (1 << 2) != 0 {
                 shared.clear.clear_wakeup();
             }
             let Some(batch) = contain("outbound-packets", || self.batch(ready & 1 != 0)) else {
-                // The buffers may hold a packet that is not sealed.
-                self.sender_locks.release(&shared.waiters);
-                self = Self::new(Arc::clone(&shared), self.worker);
+                // The buffers may hold a packet that is not sealed. Dropping the former worker
+                // waits for its helpers.
+                let new = Self::new(Arc::clone(&shared), self.role, self.worker);
+                let Self {
+                    mut sender_locks,
+                    spreader,
+                    ..
+                } = mem::replace(&mut self, new);
+                drop(spreader);
+                shared.progress(self.role, self.worker).end_all();
+                sender_locks.release(None, &shared.waiters);
                 continue;
             };
             let reads = match batch {
@@ -150,6 +161,8 @@ impl TxWorker {
                     return;
                 }
             };
+            let start = |helpers| start_pipeline(&shared, self.worker, helpers);
+            self.spreader.worked(self.clock.instant, start);
             let drained = (reads < READS).then_some(reads);
             if let Some(pause) = self.aggregator.pause(self.clock.instant, drained) {
                 thread::sleep(pause);
@@ -320,9 +333,9 @@ impl TxWorker {
         (child, queue)
     }
 
-    /// Makes this worker the only sender on the Child SA until the batch is transmitted.
+    /// Makes this worker the only one to take numbers of the Child SA until the batch is complete.
     fn claim(&mut self, child: &Arc<UserspaceChild>) {
-        if self.should_yield && self.shared.waiters.any() {
+        if self.tx_batch.is_nearly_full() {
             self.transmit();
         }
         if self.shared.workers > 1 && !self.sender_locks.claim(child) {
@@ -592,52 +605,75 @@ impl TxWorker {
         Attempt::Done
     }
 
-    /// Appends `len` bytes to the batch and encrypts them in place. The bytes contain the inner
-    /// packets that are `carried`.
+    /// Appends `len` bytes to the batch, which seals them. The bytes contain the inner packets that
+    /// are `carried`.
     fn seal(
         &mut self,
         child: &Arc<UserspaceChild>,
         to: TxDestination,
         number: SequenceNumber,
-        (len, carried): (usize, Carried),
+        lens: (usize, Carried),
         next_header: Option<u8>,
         put: impl FnOnce(&mut [u8]),
     ) {
-        if self.tx_batch.is_full() {
-            // The claims are kept, or another worker could overtake the numbers already taken.
-            self.flush();
-            self.should_yield = true;
-        }
-        let wrapper = to.wesp.map_or(0, Carrier::wrapper_len);
-        let (buffer, inner) = self.tx_batch.room(wrapper + child.outbound.head_len(), len);
-        put(&mut buffer[inner.clone()]);
-        let sealed = next_header.and_then(|h| child.outbound.seal(number, h, buffer, inner).ok());
-        let Some(mut sealed) = sealed else {
+        let Some(next_header) = next_header else {
             return child.dropped(DropReason::MalformedInner, &self.shared.traffic);
         };
-        if let Some(carrier) = to.wesp {
-            sealed.start -= wrapper;
-            let cipher = child.outbound.key().cipher();
-            wesp::wrap(carrier, cipher, &mut buffer[sealed.clone()]);
+        if self.tx_batch.is_full() {
+            // The claims are kept, or another worker could overtake the numbers already taken.
+            self.complete_batch();
+            self.send_batch();
         }
-        self.tx_batch.add(child, to, sealed, carried);
+        self.tx_batch
+            .push(child, to, (number, next_header), lens, put);
+        // Otherwise a helper seals the packet, or another worker may be waiting for the claims.
+        if self.spreader.pipeline().is_none() && self.sender_locks.earlier().is_empty() {
+            self.tx_batch.seal_last();
+        }
     }
 
-    /// Sends the sealed packets and releases the claims.
+    /// Releases the claims, and has the batch sealed and sent.
     fn transmit(&mut self) {
         self.seal_payloads();
-        self.flush();
-        self.sender_locks.release(&self.shared.waiters);
-        self.should_yield = false;
+        let number = (!self.tx_batch.is_empty()).then(|| self.complete_batch());
+        self.sender_locks.release(number, &self.shared.waiters);
+        if number.is_some() {
+            self.send_batch();
+        }
     }
 
-    /// Sends the sealed packets and keeps the claims.
-    fn flush(&mut self) {
-        let tx_batch = &self.tx_batch;
-        let unix_ms = self.clock.unix_ms;
-        transmit::transmit(&self.shared, self.worker, tx_batch, &self.tapped, unix_ms);
-        self.tx_batch.clear();
+    /// Gives the batch its place among those of all workers, and returns its number.
+    fn complete_batch(&mut self) -> u64 {
+        self.tx_batch.earlier.extend(self.sender_locks.earlier());
+        self.shared.progress(self.role, self.worker).begin()
     }
+
+    /// Seals and sends a complete batch, or hands it to the helpers.
+    fn send_batch(&mut self) {
+        if let Some(pipeline) = self.spreader.pipeline() {
+            return pipeline.submit(&mut self.tx_batch);
+        }
+        self.tx_batch.apply_cipher();
+        transmit::transmit(&self.shared, self.worker, &self.tx_batch);
+        self.tx_batch.clear();
+        self.shared.progress(self.role, self.worker).end();
+    }
+}
+
+/// Starts the pipeline of a worker's outbound thread.
+fn start_pipeline(
+    shared: &Arc<PlaneContext>,
+    worker: usize,
+    helpers: usize,
+) -> io::Result<Pipeline<TxBatch>> {
+    let shared = Arc::clone(shared);
+    Pipeline::start(helpers, move |batch: &mut TxBatch| {
+        contain("outbound-packets", || {
+            transmit::transmit(&shared, worker, batch);
+        });
+        batch.clear();
+        shared.progress(ThreadRole::Out, worker).end();
+    })
 }
 
 /// Whether the SA's outer packets may be fragmented regardless of the inner DF bit.

@@ -51,7 +51,7 @@ impl Pacer {
     pub(crate) fn new(shared: Arc<PlaneContext>) -> Self {
         Self {
             // The pacer shares the sockets of the first worker.
-            sender: TxWorker::new(shared, 0),
+            sender: TxWorker::new(shared, ThreadRole::Pacer, 0),
             encoder: Encoder::default(),
             turns: BTreeMap::new(),
         }

@@ -8,7 +8,8 @@ use crate::{
     sys::{BATCH, Outgoing},
     tap::{MaybeTapped, Tapped},
     userspace::{
-        context::PlaneContext,
+        context::{BatchTime, PlaneContext},
+        direction::ThreadRole,
         tcp::TcpEndpoints,
         tx::{
             egress::Egress,
@@ -34,26 +35,28 @@ struct Transmit<'t> {
     unix_ms: u64,
 }
 
+/// Sends a batch that is sealed, after the earlier batches of its Child SAs.
+pub(crate) fn transmit(shared: &PlaneContext, worker: usize, tx_batch: &TxBatch) {
+    assert!(tx_batch.is_sealed(), "no packet leaves in the clear");
+    for earlier in &tx_batch.earlier {
+        let progress = shared.progress(ThreadRole::Out, earlier.worker);
+        progress.wait_for(earlier.number);
+    }
+    send_all(shared, worker, tx_batch);
+}
+
 /// Sends all packets of a batch on this worker's sockets. Each SA uses one socket, so its order is
 /// preserved.
-pub(crate) fn transmit(
-    shared: &PlaneContext,
-    worker: usize,
-    tx_batch: &TxBatch,
-    tapped: &Option<Tapped>,
-    unix_ms: u64,
-) {
-    if tx_batch.runs().is_empty() {
-        return;
-    }
+fn send_all(shared: &PlaneContext, worker: usize, tx_batch: &TxBatch) {
+    // Sealing and waiting took a while. A lease may have ended.
+    let BatchTime { boot, unix_ms, .. } = shared.clock();
+    let tapped = &shared.taps.now();
     let transmit = Transmit {
         shared,
         tx_batch,
         tapped,
         unix_ms,
     };
-    // Sealing took a while. A lease may have ended.
-    let boot = evergate_host::boot_time();
     let allowed = |run: &GsoRun| {
         let open = tx_batch.gate(run).is_open(boot);
         if !open {

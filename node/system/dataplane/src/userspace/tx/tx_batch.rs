@@ -1,10 +1,16 @@
-//! Batches of sealed packets awaiting transmission.
+//! Batches of packets that have their sequence numbers, and await sealing and transmission.
 
 use crate::{
     Gate,
-    userspace::{child::UserspaceChild, iptfs::Carried, tx::egress::TxDestination},
+    userspace::{
+        child::UserspaceChild, iptfs::Carried, pipeline::Batch, sender_lock::BatchId,
+        tx::egress::TxDestination,
+    },
 };
-use evergate_esp::{HEADROOM, TAILROOM, wesp};
+use evergate_esp::{
+    HEADROOM, SequenceNumber, TAILROOM,
+    wesp::{self, Carrier},
+};
 use std::{ops::Range, sync::Arc};
 
 /// Batch capacity in bytes, sized to fit one core's cache alongside other data.
@@ -41,18 +47,31 @@ struct ChildSpan {
     end: usize,
 }
 
-/// The packets sealed since the last transmission. The buffers are reused.
+/// A packet that is in the buffer in the clear.
+struct Unsealed {
+    number: SequenceNumber,
+    next_header: u8,
+    inner: Range<usize>,
+    wesp: Option<Carrier>,
+}
+
+/// The packets since the last transmission. The buffers are reused.
 pub(crate) struct TxBatch {
     bytes: Vec<u8>,
     used: usize,
-    /// The inner packets that each sealed packet carries.
+    /// The inner packets that each ESP packet carries.
     carried: Vec<Carried>,
     groups: Vec<ChildSpan>,
     runs: Vec<GsoRun>,
+    unsealed: Vec<Unsealed>,
+    /// The number of packets that are sealed, which are the first ones.
+    sealed: usize,
+    /// The batches of other workers that must be sent first.
+    pub(crate) earlier: Vec<BatchId>,
 }
 
-impl TxBatch {
-    pub(crate) fn new() -> Self {
+impl Default for TxBatch {
+    fn default() -> Self {
         Self {
             // The last packet may begin just before the capacity is reached.
             bytes: vec![0; CAPACITY + wesp::MAX_LEN + HEADROOM + MAX_INNER + TAILROOM],
@@ -60,7 +79,50 @@ impl TxBatch {
             carried: Vec::with_capacity(MAX_PACKETS),
             groups: Vec::with_capacity(MAX_PACKETS),
             runs: Vec::with_capacity(MAX_PACKETS),
+            unsealed: Vec::with_capacity(MAX_PACKETS),
+            sealed: 0,
+            earlier: Vec::new(),
         }
+    }
+}
+
+impl Unsealed {
+    fn seal(self, child: &UserspaceChild, buffer: &mut [u8]) {
+        let sa = &child.outbound;
+        let sealed = sa.seal(self.number, self.next_header, buffer, self.inner);
+        let sealed = sealed.expect("the buffer has room behind the last packet");
+        if let Some(carrier) = self.wesp {
+            let wrapped = sealed.start - carrier.wrapper_len()..sealed.end;
+            wesp::wrap(carrier, sa.key().cipher(), &mut buffer[wrapped]);
+        }
+    }
+}
+
+impl Batch for TxBatch {
+    fn apply_cipher(&mut self) {
+        let mut packets = self.unsealed.drain(..);
+        for ChildSpan { child, end } in &self.groups {
+            for packet in packets.by_ref().take(end.saturating_sub(self.sealed)) {
+                packet.seal(child, &mut self.bytes);
+                self.sealed += 1;
+            }
+        }
+    }
+}
+
+impl TxBatch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.carried.is_empty()
+    }
+
+    /// Whether the segments of another GSO packet might not fit.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.used + MAX_BYTES >= CAPACITY || self.carried.len() + MAX_SEGMENTS > MAX_PACKETS
+    }
+
+    /// Whether all packets are sealed.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.sealed == self.carried.len()
     }
 
     /// Whether the batch must be transmitted before adding to it.
@@ -72,15 +134,41 @@ impl TxBatch {
         &self.runs
     }
 
-    /// Returns the buffer and the range for the next inner packet, leaving room for an ESP header
-    /// of `head_len` bytes and the trailer.
-    pub(crate) fn room(&mut self, head_len: usize, inner_len: usize) -> (&mut [u8], Range<usize>) {
-        let start = self.used + head_len;
-        (&mut self.bytes, start..start + inner_len)
+    /// Adds a packet of `len` bytes, which `put` writes. The batch must not be full.
+    pub(crate) fn push(
+        &mut self,
+        child: &Arc<UserspaceChild>,
+        to: TxDestination,
+        (number, next_header): (SequenceNumber, u8),
+        (len, carried): (usize, Carried),
+        put: impl FnOnce(&mut [u8]),
+    ) {
+        let start = self.used + to.wesp.map_or(0, Carrier::wrapper_len) + child.outbound.head_len();
+        let inner = start..start + len;
+        put(&mut self.bytes[inner.clone()]);
+        let sealed = self.used..inner.end + child.outbound.tail_len(len);
+        self.unsealed.push(Unsealed {
+            number,
+            next_header,
+            inner,
+            wesp: to.wesp,
+        });
+        self.add(child, to, sealed, carried);
     }
 
-    /// Adds a packet that was sealed in the buffer.
-    pub(crate) fn add(
+    /// Seals the packet that was just added while it is in the nearest cache, unless earlier ones
+    /// wait to be sealed.
+    pub(crate) fn seal_last(&mut self) {
+        if self.unsealed.len() == 1
+            && let (Some(packet), Some(last)) = (self.unsealed.pop(), self.groups.last())
+        {
+            packet.seal(&last.child, &mut self.bytes);
+            self.sealed += 1;
+        }
+    }
+
+    /// Records the place that a packet has in the buffer once it is sealed.
+    fn add(
         &mut self,
         child: &Arc<UserspaceChild>,
         to: TxDestination,
@@ -131,6 +219,9 @@ impl TxBatch {
         self.carried.clear();
         self.groups.clear();
         self.runs.clear();
+        self.unsealed.clear();
+        self.sealed = 0;
+        self.earlier.clear();
     }
 
     /// The bytes of packets of a run.
@@ -207,9 +298,8 @@ mod tests {
 
     /// Adds a packet whose bytes are all `fill`, as if sealing had added 4 bytes.
     fn add(tx_batch: &mut TxBatch, child: &Arc<UserspaceChild>, class: u8, fill: u8, len: usize) {
-        let (buffer, inner) = tx_batch.room(4, len);
-        let sealed = inner.start - 4..inner.end;
-        buffer[sealed.clone()].fill(fill);
+        let sealed = tx_batch.used..tx_batch.used + 4 + len;
+        tx_batch.bytes[sealed.clone()].fill(fill);
         tx_batch.add(child, to(class), sealed, Carried::one(len));
     }
 
@@ -236,7 +326,7 @@ mod tests {
 
     #[test]
     fn equal_packets_of_one_way_run_together_and_a_shorter_one_is_the_last() {
-        let mut tx_batch = TxBatch::new();
+        let mut tx_batch = TxBatch::default();
         let [a, _] = children();
         for (fill, len) in [(1, 100), (2, 100), (3, 60), (4, 60), (5, 100)] {
             add(&mut tx_batch, &a, 0, fill, len);
@@ -257,7 +347,7 @@ mod tests {
 
     #[test]
     fn child_sas_of_one_gate_run_together_and_each_packet_is_of_its_own() {
-        let mut tx_batch = TxBatch::new();
+        let mut tx_batch = TxBatch::default();
         let [a, b] = children();
         for child in [&a, &b, &b, &a, &b] {
             add(&mut tx_batch, child, 0, 0, 100);
@@ -285,7 +375,7 @@ mod tests {
 
     #[test]
     fn runs_and_trains_are_bounded() {
-        let mut tx_batch = TxBatch::new();
+        let mut tx_batch = TxBatch::default();
         let [child, _] = children();
         for _ in 0..100 {
             add(&mut tx_batch, &child, 0, 0, 100);
