@@ -136,6 +136,9 @@ subjects! {
     /// and the firewall.
     Packets = "packets",
         "Capture the tunnel's packets to see which are dropped.";
+    /// Throughput stays below that of the links, and packets are late or lost. A
+    /// [worker](data-planes.md#workers-of-the-data-plane) of the data plane has no idle time.
+    Worker = "worker", "The finding names the settings that would help.";
     /// Some peers lose packets, or get them late. Packets arrive at another member than their
     /// owner, and cannot be [relayed](scaling-out.md#what-to-watch), or many have been relayed for
     /// a minute. Or a member holds a shared address, and owns none of its gateways.

@@ -7,7 +7,7 @@ use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::Severity;
 use evergate_sync::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// Minimum number of drops worth reporting.
 const MANY: u64 = 5;
@@ -63,7 +63,7 @@ fn counts(drops: &Drops) -> DropCounts {
     drops.iter().map(|(r, count)| (r.label(), count)).collect()
 }
 
-/// Samples the counters of dropped and relayed packets, and the history, until cancelled.
+/// Samples the data plane's counters, and the history, until cancelled.
 pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<MemberContext>) {
     let mut period = interval(SAMPLING_PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -71,6 +71,9 @@ pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<MemberContext>) {
         period.tick().await;
         let totals = node.gateways.parts.plane.totals();
         doctor.dropped.note(counts(&totals.drops));
+        doctor
+            .saturated
+            .note(Instant::now(), totals.workers.clone());
         let received = node.gateways.relay_counts().received;
         doctor.relayed.note(received, &totals);
         doctor

@@ -10,11 +10,13 @@ mod progress;
 mod relayed;
 mod replicated;
 mod rules;
+mod saturated;
 pub(crate) mod topology;
 mod waiting;
 
 pub(crate) use dropped::{Dropped, remember};
 pub(crate) use relayed::Relayed;
+pub(crate) use saturated::Saturated;
 pub(crate) use waiting::diagnose_start;
 
 use crate::{
@@ -68,6 +70,8 @@ pub(crate) struct Doctor {
     pub(crate) portal: crate::access::console::Slots,
     /// Drop counters from a few seconds ago.
     pub(crate) dropped: Dropped,
+    /// The workers' times from a few seconds ago.
+    pub(crate) saturated: Saturated,
     /// For how long many packets have been relayed to this member.
     pub(crate) relayed: Relayed,
     /// The cluster's recent traffic and takeovers.

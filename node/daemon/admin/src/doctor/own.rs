@@ -1,7 +1,7 @@
 //! A member's checks of itself, its host and its gateways. They need no comparison with other
 //! members.
 
-use super::Doctor;
+use super::{Doctor, saturated::Resources};
 use crate::{
     host,
     subject::{Subject, severity},
@@ -19,7 +19,7 @@ use evergate_proto::admin::{Finding, Severity};
 use evergate_state::State;
 use evergate_tasks::Task;
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Grace period for a configured tunnel to come up.
 const TUNNEL_GRACE: Duration = Duration::from_secs(10);
@@ -55,6 +55,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Tunnel, refused(node, &policy));
     add(Subject::Tunnel, refused_moves(node));
     add(Subject::Packets, dropped(node, doctor, &policy));
+    add(Subject::Worker, saturated(node, doctor));
     add(Subject::Packets, masquerading(doctor, &policy));
     add(Subject::Relay, super::relayed::findings(node, doctor));
     add(Subject::Certificate, authority(node));
@@ -143,6 +144,19 @@ fn dropped(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<(Sever
     doctor
         .dropped
         .lately(&drops, idle.map(|i| i.addresses.len()).sum())
+}
+
+fn saturated(node: &RunningMember, doctor: &Doctor) -> Vec<(Severity, String)> {
+    let plane = &node.gateways.parts.plane;
+    let workers = plane.totals().workers;
+    if workers.is_empty() {
+        return Vec::new();
+    }
+    let resources = Resources {
+        cpus: std::thread::available_parallelism().map_or(1, usize::from),
+        has_fast_path: !plane.fast_path().is_empty(),
+    };
+    doctor.saturated.lately(Instant::now(), &workers, resources)
 }
 
 fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {

@@ -1,8 +1,9 @@
 //! The counters that a member keeps anyway: traffic, drops, failures and redirects.
 
 use super::writer::MetricWriter;
+use evergate_dataplane::{ThreadLoad, WorkerLoad};
 use evergate_member::cluster::MemberContext;
-use std::{fmt, sync::atomic::Ordering};
+use std::{fmt, sync::atomic::Ordering, time::Duration};
 
 /// The packets of each interface that is configured for the fast path.
 fn fast_path(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
@@ -18,6 +19,35 @@ fn fast_path(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Resu
     }
     let help = "Packets that an interface received (in) or sent (out) on the fast path.";
     writer.counters("fast_path_packets", help, series)
+}
+
+/// The load of the data plane's workers.
+fn workers(writer: &mut MetricWriter<'_>, workers: &[WorkerLoad]) -> fmt::Result {
+    let inbound = Vec::from_iter(workers.iter().map(|worker| worker.inbound));
+    let outbound = Vec::from_iter(workers.iter().map(|worker| worker.outbound));
+    let mut busy = Vec::new();
+    let mut stages = Vec::new();
+    for (direction, threads) in [("in", inbound), ("out", outbound)] {
+        for (worker, thread) in threads.iter().enumerate() {
+            let labels = [
+                ("worker", worker.to_string()),
+                ("direction", direction.to_owned()),
+            ];
+            busy.push((labels, thread.busy));
+        }
+        let sum = |time: fn(&ThreadLoad) -> Duration| threads.iter().map(time).sum::<Duration>();
+        for (stage, time) in [
+            ("read", sum(|thread| thread.read)),
+            ("cipher", sum(|thread| thread.cipher)),
+            ("write", sum(|thread| thread.write)),
+        ] {
+            stages.push(([("direction", direction), ("stage", stage)], time));
+        }
+    }
+    let help = "Time for which a worker of the data plane did not wait for packets.";
+    writer.times("worker_busy_seconds", help, busy)?;
+    let help = "CPU time that saturated workers and their helpers spent on each stage.";
+    writer.times("spread_seconds", help, stages)
 }
 
 pub(super) fn write(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fmt::Result {
@@ -44,6 +74,7 @@ pub(super) fn write(writer: &mut MetricWriter<'_>, member: &MemberContext) -> fm
     let help = "Child SAs of other members that are ready for a takeover.";
     writer.gauge("preinstalled_child_sas", help, totals.preinstalled)?;
     fast_path(writer, member)?;
+    workers(writer, &totals.workers)?;
 
     let by_reason = |(reason, n)| ([("reason", reason)], n);
     let drops = totals.drops.iter().map(|(reason, n)| (reason.label(), n));

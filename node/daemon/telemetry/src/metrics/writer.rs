@@ -2,7 +2,9 @@
 
 use evergate_store::Latencies;
 use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet},
+    encoding::{
+        DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet, NoLabelSet,
+    },
     metrics::MetricType,
 };
 use std::{fmt, ops::RangeInclusive, time::Duration};
@@ -50,12 +52,32 @@ impl MetricWriter<'_> {
         help: &str,
         series: impl IntoIterator<Item = (impl EncodeLabelSet, u64)>,
     ) -> fmt::Result {
+        self.counter_family(name, help, series)
+    }
+
+    /// Writes counters of time, in seconds.
+    pub(super) fn times(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = (impl EncodeLabelSet, Duration)>,
+    ) -> fmt::Result {
+        let seconds = |(labels, time): (_, Duration)| (labels, time.as_secs_f64());
+        self.counter_family(name, help, series.into_iter().map(seconds))
+    }
+
+    fn counter_family<V: EncodeCounterValue>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = (impl EncodeLabelSet, V)>,
+    ) -> fmt::Result {
         let mut family = self
             .0
             .encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, value) in series {
             let mut one = family.encode_family(&labels)?;
-            one.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
+            one.encode_counter::<NoLabelSet, V, u64>(&value, None)?;
         }
         Ok(())
     }
