@@ -26,9 +26,10 @@ A = ("192.0.2.1", "10.10.1.0/24")
 B = ("192.0.2.2", "10.20.0.0/16")
 MEMBERS = ["m1", "m2", "m3"]
 SECRET = "correct horse battery staple"
+GCM = "aes256gcm16"
 
 
-def connection(name, local, remote, start, encap=True):
+def connection(name, local, remote, start, encap=True, cipher=GCM):
     return f"""
 [connections.{name}]
 local_addrs = ["{local[0]}"]
@@ -42,7 +43,7 @@ remote = {{ auth = "psk", id = "{remote[0]}" }}
 [connections.{name}.children.net]
 local_ts = ["{local[1]}"]
 remote_ts = ["{remote[1]}"]
-esp_proposals = ["aes256gcm16"]
+esp_proposals = ["{cipher}"]
 start_action = "{"start" if start else "none"}"
 """
 
@@ -91,13 +92,13 @@ def is_active(lab, binary, host):
     return any(gateway.get("active") for gateway in status["gateways"])
 
 
-def evergate(lab, binary, ends, dataplane="", encap=True, wrapper=BATCHED):
+def evergate(lab, binary, ends, dataplane="", encap=True, wrapper=BATCHED, cipher=GCM):
     """A tunnel from each of the `ends` on `b` to `a`."""
     for host in "ab":
         tables = f"[dataplane]\n{dataplane}\n"
         for number, end in enumerate(ends):
             local, remote = (A, end) if host == "a" else (end, A)
-            tables += connection(f"t{number}", local, remote, host == "b", encap)
+            tables += connection(f"t{number}", local, remote, host == "b", encap, cipher)
         start_member(lab, binary, host, tables, wrapper)
         lab.wait(f"{host} to start", lambda: ctl(lab, binary, host, "status"))
 

@@ -138,6 +138,11 @@ class Lab:
             self.link(name, f"to-{host}", host, interface)
             self.ip(name, f"link set to-{host} master bridge0")
 
+    def single_packets(self, host, interface, gro=True):
+        """As on a real wire, single packets cross, and the receiver may join them again."""
+        offloads = f"tso off tx-udp-segmentation off gro {'on' if gro else 'off'}"
+        self.run(host, "ethtool", "--features", interface, *offloads.split())
+
     def start(self, host, *command):
         """Starts the daemon of a host."""
         with open(self.directory / f"{host}.log", "w") as log:

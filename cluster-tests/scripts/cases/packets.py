@@ -70,6 +70,12 @@ def microseconds(report):
     return (report["cpu_seconds"] + sum(report["others"].values())) * 1e6 / report["received"]
 
 
+def check_fast_path(lab, dataplane):
+    for host, name in ("a", "lan"), ("b", "wan"):
+        if f'"{name}"' in dataplane and not gateways.has_xdp(lab, host, name):
+            raise Failure(f"{name} has no XDP program on {lab.log(host)}")
+
+
 def imix(settings, floor=None, dataplane=""):
     with Lab() as lab, Lab() as plain:
         concentrator(plain)
@@ -82,9 +88,7 @@ def imix(settings, floor=None, dataplane=""):
             gateways.evergate(lab, settings.binary, gateways.peers(), dataplane)
         warm_up(plain, settings)
         warm_up(lab, settings)
-        for host, name in ("a", "lan"), ("b", "wan"):
-            if f'"{name}"' in dataplane and not gateways.has_xdp(lab, host, name):
-                raise Failure(f"{name} has no XDP program on {lab.log(host)}")
+        check_fast_path(lab, dataplane)
         bare, forwarded, tunnelled = [], [], []
         seconds = settings.seconds / TURNS
         for _ in range(TURNS):
@@ -135,16 +139,14 @@ def latency(settings):
     return figures
 
 
-def tcp(settings, wireguard=False, encap=True, checksums=None):
+def tcp(settings, wireguard=False, encap=True, checksums=None, dataplane=""):
     """One stream. With `checksums` a bridge joins the gateways, and clears them if it is false."""
     with Lab() as lab:
         lab.gateways("source", "sink", bridged=checksums is not None)
         lab.hosts_with_addresses()
-        # As on a real wire, single packets cross, and the receiver may join them again.
         ports = [("wire", "to-a"), ("wire", "to-b")] if checksums is not None else []
         for host, name in [("a", "wan"), ("b", "wan"), *ports]:
-            offloads = f"tso off tx-udp-segmentation off gro {'off' if host == 'wire' else 'on'}"
-            lab.run(host, "ethtool", "--features", name, *offloads.split())
+            lab.single_packets(host, name, gro=host != "wire")
         # A sender on a host of its own would fill its bursts of 64 KB.
         lab.run("source", "sysctl", "-qw", "net.ipv4.tcp_min_tso_segs=45")
         if checksums is False:
@@ -154,8 +156,9 @@ def tcp(settings, wireguard=False, encap=True, checksums=None):
         if wireguard:
             gateways.wireguard(lab, gateways.wireguard_program(settings))
         else:
-            gateways.evergate(lab, settings.binary, [gateways.B], encap=encap)
+            gateways.evergate(lab, settings.binary, [gateways.B], dataplane, encap)
         lab.wait_for_ping()
+        check_fast_path(lab, dataplane)
         figures = stream(lab, settings)
         if checksums is False:
             counter = re.search(r"packets (\d+)", lab.run("b", "nft", "list table ip bench"))

@@ -15,6 +15,8 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 /// The case that stands for the kernel's forwarding, which is measured within each case of IMIX.
 const FORWARDING: &str = "forwarding";
+/// The case of a peer that sends UDP checksums of zero.
+const ZERO: &str = "tcp-zero-checksums";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -24,7 +26,8 @@ pub(super) struct Args {
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// An earlier evergate binary, with which the rows latency, idle and disk are compared
+    /// An earlier evergate binary, with which the rows savings, latency, idle and disk are
+    /// compared
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     old_binary: Option<PathBuf>,
     #[command(flatten)]
@@ -43,6 +46,10 @@ enum Row {
     Tcp,
     /// One TCP stream from a peer that sends UDP checksums of zero
     Checksums,
+    /// The cases of other makers' gateways, and IMIX, beside the earlier binary
+    Savings,
+    /// One flow in one Child SA with two workers, beside one worker
+    Spread,
     /// The delay of IMIX at half load and at low load
     Latency,
     /// Handshakes per CPU second of one and of three members, beside charon
@@ -82,6 +89,10 @@ impl Row {
             line(title, figure, [case, &format!("{OLD}{case}")], target)
         };
         let gateways = "gateways_s_per_gb";
+        let by_fast_path = |case: &str| {
+            let (fast, old) = (format!("{case}-fast"), format!("{OLD}{case}"));
+            tcp("the same by the fast path", gateways, [&fast, &old], None)
+        };
         match self {
             Self::Imix => vec![
                 imix("by default", "imix", Some(AtMost(7.0))),
@@ -98,8 +109,18 @@ impl Row {
                 tcp("plain ESP", gateways, ["tcp-plain", "wireguard-go"], None),
             ],
             Self::Checksums => vec![
-                tcp("checksums of zero", gateways, ["tcp-zero-checksums", "tcp-checksums"], None),
+                tcp("checksums of zero", gateways, [ZERO, "tcp-checksums"], None),
             ],
+            Self::Savings => vec![
+                since("TCP, CPU s/GB: ESP in UDP", "tcp", gateways, Some(AtMost(1.0))),
+                since("TCP, CPU s/GB: plain ESP", "tcp-plain", gateways, Some(AtMost(0.7))),
+                by_fast_path("tcp-plain"),
+                since("TCP, CPU s/GB: checksums of zero", ZERO, gateways, Some(AtMost(0.75))),
+                by_fast_path(ZERO),
+                since("IMIX, CPU µs per packet: by default", "imix", "us", Some(AtMost(0.8))),
+                since("IMIX, CPU µs per packet: fast path", "imix-fast", "us", Some(AtMost(0.75))),
+            ],
+            Self::Spread => spread_lines(),
             Self::Latency => vec![
                 since("latency, µs: half load, median", "latency", "half_median_us", None),
                 since("latency, µs: half load, 99 %", "latency", "half_p99_us", None),
@@ -125,6 +146,29 @@ impl Row {
             ],
         }
     }
+}
+
+/// The throughput with two workers beside that with one, and the share of the work that one thread
+/// must do. Its inverse is the most that any number of workers can gain.
+fn spread_lines() -> Vec<Line> {
+    let mut lines = Vec::new();
+    for (cipher, least) in [("gcm", 1.3), ("cbc", 1.6)] {
+        for carrier in ["udp", "plain"] {
+            let [two, one] = [2, 1].map(|workers| format!("{cipher}-{carrier}-{workers}"));
+            for direction in ["out", "in"] {
+                let title = format!("two workers, Mbit/s: {cipher}, {carrier}, {direction}");
+                let figure = format!("{direction}_mbit");
+                lines.push(line(&title, &figure, [&two, &one], Some(AtLeast(least))));
+                lines.push(Line {
+                    title: "  the share that stays serial".to_owned(),
+                    own: Key::new(&two, &format!("{direction}_serial")),
+                    other: None,
+                    target: None,
+                });
+            }
+        }
+    }
+    lines
 }
 
 pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
