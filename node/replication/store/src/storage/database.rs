@@ -3,14 +3,15 @@
 //! sled's `flush` leaves data in the page cache, it never syncs large values, it panics on some
 //! corruption, and it silently drops a damaged tail. This module therefore syncs the files itself,
 //! keeps values small and catches panics on open. Callers must check the contents against what they
-//! expect.
+//! expect. sled also never deletes some files of removed values, so callers must replace the
+//! database at times (`findings/sled-keeps-files-of-removed-values.sh`).
 
 use super::{StoreError, snapshot_file};
 use evergate_tasks::{Task, contain};
 use std::{
     collections::BTreeSet,
     ffi::OsString,
-    fs,
+    fs, mem,
     path::{Path, PathBuf},
 };
 
@@ -37,6 +38,9 @@ const LENGTH: usize = 4;
 /// batch.
 const CHUNK_HEADER: usize = 8;
 
+/// The file in which sled has all but its large pages.
+pub(super) const DATA_FILE: &str = "db";
+
 /// sled, and what it takes to make it durable.
 pub(super) struct Database {
     db: sled::Db,
@@ -45,6 +49,8 @@ pub(super) struct Database {
     file: fs::File,
     /// Files of big values that are synced.
     synced: BTreeSet<OsString>,
+    /// The files of big values at the last call of [`Self::surviving_files`], or at the start.
+    earlier: BTreeSet<OsString>,
 }
 
 /// Entries that were appended together.
@@ -100,13 +106,14 @@ impl Database {
             }
             e => failed(dir, &e),
         })?;
-        let path = dir.join("db");
+        let path = dir.join(DATA_FILE);
         let file = fs::File::open(&path).map_err(StoreError::io(&path))?;
         let mut database = Self {
             db,
             dir: dir.to_owned(),
             file,
             synced: BTreeSet::new(),
+            earlier: blobs(dir)?,
         };
         snapshot_file::sync_dir(dir).map_err(StoreError::io(dir))?;
         let batches = database.read()?;
@@ -182,6 +189,7 @@ impl Database {
         unpack(&bytes).ok_or_else(damaged)
     }
 
+    /// Adds a batch, which is durable after the next [`Self::sync`].
     pub(super) fn insert(&mut self, first: u64, entries: &[Vec<u8>]) -> Result<(), StoreError> {
         let packed = pack(entries).ok_or_else(|| self.too_big())?;
         self.guarded(|db| {
@@ -190,8 +198,7 @@ impl Database {
                 true => chunks(first, &packed).try_for_each(insert),
                 false => padded_chunks(first, &packed).try_for_each(insert),
             }
-        })?;
-        self.sync()
+        })
     }
 
     pub(super) fn remove(&mut self, batches: &[(u64, u64)]) -> Result<(), StoreError> {
@@ -246,16 +253,13 @@ impl Database {
         self.sync_blobs()?;
         self.file
             .sync_data()
-            .map_err(StoreError::io(&self.dir.join("db")))
+            .map_err(StoreError::io(&self.dir.join(DATA_FILE)))
     }
 
     /// sled merges small values into pages, and a page may become a file of its own.
     fn sync_blobs(&mut self) -> Result<(), StoreError> {
         let dir = self.dir.join("blobs");
-        let mut present = BTreeSet::new();
-        for entry in fs::read_dir(&dir).map_err(StoreError::io(&dir))? {
-            present.insert(entry.map_err(StoreError::io(&dir))?.file_name());
-        }
+        let present = blobs(&self.dir)?;
         let new: Vec<_> = present.difference(&self.synced).cloned().collect();
         for name in &new {
             let path = dir.join(name);
@@ -270,6 +274,12 @@ impl Database {
         }
         self.synced = present;
         Ok(())
+    }
+
+    /// The number of files of big values that already existed at the last call, or at the start.
+    pub(super) fn surviving_files(&mut self) -> usize {
+        let earlier = mem::replace(&mut self.earlier, self.synced.clone());
+        earlier.intersection(&self.synced).count()
     }
 
     /// Runs a sled operation, turning panics into errors.
@@ -313,6 +323,14 @@ fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), StoreErr
         }
     }
     Ok(())
+}
+
+/// The names of the files of big values, in the database with this directory.
+fn blobs(dir: &Path) -> Result<BTreeSet<OsString>, StoreError> {
+    let dir = dir.join("blobs");
+    let entries = fs::read_dir(&dir).map_err(StoreError::io(&dir))?;
+    let names = entries.map(|entry| Ok(entry.map_err(StoreError::io(&dir))?.file_name()));
+    names.collect()
 }
 
 type ChunkKey = [u8; 12];
@@ -450,6 +468,7 @@ mod tests {
         let (_dir, mut database) = open();
         for first in 0..10 {
             database.insert(first, &large()).unwrap();
+            database.sync().unwrap();
             assert!(database.synced.is_empty(), "{first}");
         }
     }

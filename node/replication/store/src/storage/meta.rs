@@ -201,6 +201,14 @@ impl MetaFile {
         Ok(Some(opened))
     }
 
+    /// Keeps other processes out of the store until this file is dropped.
+    pub(super) fn lock(&self) -> Result<(), StoreError> {
+        self.file.try_lock().map_err(|error| match error {
+            fs::TryLockError::WouldBlock => StoreError::InUse(self.path.clone()),
+            fs::TryLockError::Error(error) => StoreError::io(&self.path)(error),
+        })
+    }
+
     /// The current metadata.
     pub(super) fn get(&self) -> Meta {
         self.meta

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/meta                    what must be there (see the module `meta`)
 //! DIR/log/                    sled
+//! DIR/log.old/                the former sled, only while it is being replaced
 //! DIR/snapshots/snapshot-N    the state after N entries
 //! ```
 //! sled silently drops a damaged tail (see the module `database`), so its contents are checked
@@ -10,12 +11,13 @@
 
 use super::{
     Meta, OpenedStore, Store, StoreError,
-    database::{Database, StoredBatch},
+    database::{DATA_FILE, Database, StoredBatch},
     make_dir,
     meta::MetaFile,
     snapshot_file::{SnapshotDir, sync_dir},
 };
 use std::{
+    fs, io,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -24,6 +26,16 @@ use std::{
 /// Purged batches that one call removes from sled, in about 10 ms. Appends wait meanwhile, and the
 /// log of a large state has tens of thousands of batches when it is purged.
 const REMOVED_AT_ONCE: usize = 512;
+
+/// The database is replaced once this many of its files of big values have outlived a purge. Each
+/// has 128 KiB or more, and each commit lists them all.
+const LEAKED_FILES: usize = 16;
+
+/// The most bytes of entries that are copied into a new database. Appends wait meanwhile.
+const MOST_COPIED: usize = 16 << 20;
+
+const LOG: &str = "log";
+const OLD_LOG: &str = "log.old";
 
 /// A [`Store`] in a directory.
 struct SledStore {
@@ -39,15 +51,15 @@ struct SledStore {
 /// # Errors
 /// If the directory is in use, unusable, damaged or missing data.
 pub(super) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
-    let log = dir.join("log");
+    let log = dir.join(LOG);
     let snapshots = dir.join("snapshots");
     make_dir(dir)?;
     make_dir(&snapshots)?;
     let meta = open_meta(dir, &log)?;
-    make_dir(&log)?;
-    // Sync the directory entry, or a power cut could lose the log.
-    sync_dir(dir).map_err(StoreError::io(dir))?;
-    let (database, batches) = Database::open(&log)?;
+    // sled's own lock does not cover a replacement.
+    meta.lock()?;
+    recover_replacement(dir)?;
+    let (database, batches) = open_database(dir)?;
     let mut store = SledStore {
         dir: dir.to_owned(),
         meta,
@@ -60,6 +72,33 @@ pub(super) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
         snapshots: Arc::new(SnapshotDir(snapshots)),
         entries,
     })
+}
+
+fn open_database(dir: &Path) -> Result<(Database, Vec<StoredBatch>), StoreError> {
+    let log = dir.join(LOG);
+    make_dir(&log)?;
+    // Sync the directory entry, or a power cut could lose the log.
+    sync_dir(dir).map_err(StoreError::io(dir))?;
+    Database::open(&log)
+}
+
+/// Undoes or completes a [replacement](SledStore::replace_database) that was interrupted.
+fn recover_replacement(dir: &Path) -> Result<(), StoreError> {
+    let (log, old) = (dir.join(LOG), dir.join(OLD_LOG));
+    let exists = old.join(DATA_FILE).try_exists();
+    if !exists.map_err(StoreError::io(&old))? {
+        return remove_dir(&old);
+    }
+    remove_dir(&log)?;
+    fs::rename(&old, &log).map_err(StoreError::io(&old))
+}
+
+/// Removes a directory with its contents, if it exists.
+fn remove_dir(dir: &Path) -> Result<(), StoreError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other.map_err(StoreError::io(dir)),
+    }
 }
 
 fn open_meta(dir: &Path, log: &Path) -> Result<MetaFile, StoreError> {
@@ -98,7 +137,7 @@ impl SledStore {
                 }
                 if index != next {
                     return Err(StoreError::Damaged {
-                        path: self.dir.join("log"),
+                        path: self.dir.join(LOG),
                         what: format!("entry {next} is missing"),
                     });
                 }
@@ -123,17 +162,54 @@ impl SledStore {
         Ok(entries)
     }
 
+    /// The number of batches in sled whose entries are all purged. They are the first ones.
+    fn purged_batches(&self) -> usize {
+        let purged = self.meta.get().purged.map(|(_, index)| index);
+        self.batches
+            .partition_point(|(_, last)| Some(*last) <= purged)
+    }
+
     /// Removes the next purged batches, if any. Later appends remove the rest.
     fn remove_purged(&mut self) -> Result<(), StoreError> {
-        let purged = self.meta.get().purged.map(|(_, index)| index);
-        let count = self
-            .batches
-            .partition_point(|(_, last)| Some(*last) <= purged);
+        let count = self.purged_batches();
         if count == 0 {
             return Ok(());
         }
         let old = Vec::from_iter(self.batches.drain(..count.min(REMOVED_AT_ONCE)));
         self.database.remove(&old)
+    }
+
+    /// Reads the batches that are not purged, unless they have more than [`MOST_COPIED`].
+    fn batches_to_copy(&self) -> Result<Option<Vec<StoredBatch>>, StoreError> {
+        let mut kept = Vec::new();
+        let mut bytes = 0;
+        for &(first, _) in &self.batches[self.purged_batches()..] {
+            let entries = self.database.read_batch(first)?;
+            bytes += entries.iter().map(Vec::len).sum::<usize>();
+            if bytes > MOST_COPIED {
+                return Ok(None);
+            }
+            kept.push(StoredBatch { first, entries });
+        }
+        Ok(Some(kept))
+    }
+
+    /// Replaces the database by a new one with only these batches. The old database is the valid
+    /// one as long as its data file exists.
+    fn replace_database(&mut self, kept: &[StoredBatch]) -> Result<(), StoreError> {
+        let (log, old) = (self.dir.join(LOG), self.dir.join(OLD_LOG));
+        fs::rename(&log, &old).map_err(StoreError::io(&log))?;
+        self.database = open_database(&self.dir)?.0;
+        for batch in kept {
+            self.database.insert(batch.first, &batch.entries)?;
+        }
+        self.database.sync()?;
+        self.batches = kept.iter().map(|b| (b.first, b.last())).collect();
+        // The removal must be durable before the new database gets entries that the old one lacks.
+        fs::remove_file(old.join(DATA_FILE))
+            .and_then(|()| sync_dir(&old))
+            .map_err(StoreError::io(&old))?;
+        remove_dir(&old)
     }
 }
 
@@ -160,6 +236,7 @@ impl Store for SledStore {
             return Ok(());
         }
         self.database.insert(first, entries)?;
+        self.database.sync()?;
         // Not synced yet: this survives a process crash now, and a power cut soon (see `settle`).
         // The entries themselves are durable.
         self.meta.note(Meta {
@@ -210,6 +287,11 @@ impl Store for SledStore {
             committed: meta.committed.max(Some(upto)),
             ..meta
         })?;
+        if self.database.surviving_files() >= LEAKED_FILES
+            && let Some(kept) = self.batches_to_copy()?
+        {
+            return self.replace_database(&kept);
+        }
         self.remove_purged()
     }
 
@@ -235,5 +317,98 @@ mod tests {
         store.append(end + 1, &[vec![2]], None).unwrap();
         let rest = store.read(0..end + 2).unwrap();
         assert_eq!(rest, [(end, vec![1]), (end + 1, vec![2])]);
+    }
+
+    /// A store with the entries 0 to 9, and with files such as sled leaves behind.
+    fn leaking(dir: &Path, size: usize) -> Box<dyn Store> {
+        let mut store = open(dir).unwrap().store;
+        for name in 1..=LEAKED_FILES {
+            fs::write(dir.join(format!("log/blobs/{name}")), []).unwrap();
+        }
+        for index in 0..10 {
+            store.append(index, &[vec![1; size]], None).unwrap();
+        }
+        store
+    }
+
+    fn has_leak(dir: &Path) -> bool {
+        dir.join("log/blobs/1").exists()
+    }
+
+    /// The entries that a new process would find.
+    fn stored(dir: &Path) -> Vec<u64> {
+        let copy = tempfile::tempdir().unwrap();
+        copy_dir(dir, copy.path());
+        let entries = open(copy.path()).unwrap().entries;
+        assert!(!copy.path().join(OLD_LOG).exists());
+        entries.into_iter().map(|(index, _)| index).collect()
+    }
+
+    fn copy_dir(from: &Path, to: &Path) {
+        make_dir(to).unwrap();
+        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+            let to = to.join(entry.file_name());
+            match entry.path().is_dir() {
+                true => copy_dir(&entry.path(), &to),
+                false => drop(fs::copy(entry.path(), to).unwrap()),
+            }
+        }
+    }
+
+    #[test]
+    fn files_that_outlive_two_purges_are_removed_and_no_entry_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let mut store = leaking(dir, 1);
+        store.purge((1, 2)).unwrap();
+        assert!(has_leak(dir), "the files may hold entries");
+        store.purge((1, 6)).unwrap();
+        assert!(!has_leak(dir) && !dir.join(OLD_LOG).exists());
+        assert_eq!(stored(dir), [7, 8, 9]);
+        store.truncate(9).unwrap();
+        store.append(9, &[vec![2], vec![3]], None).unwrap();
+        assert_eq!(store.read(8..10).unwrap(), [(8, vec![1]), (9, vec![2])]);
+        assert_eq!(stored(dir), [7, 8, 9, 10]);
+    }
+
+    #[test]
+    fn a_long_log_is_not_copied() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = leaking(dir.path(), MOST_COPIED / 7);
+        for (upto, leaks) in [(0, true), (1, true), (2, false)] {
+            store.purge((1, upto)).unwrap();
+            assert_eq!(has_leak(dir.path()), leaks, "{upto}");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_replacement_loses_no_entry() {
+        let running = tempfile::tempdir().unwrap();
+        let _store = leaking(running.path(), 1);
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        copy_dir(running.path(), dir);
+        let (log, old) = (dir.join(LOG), dir.join(OLD_LOG));
+        let all = Vec::from_iter(0..10);
+        fs::rename(&log, &old).unwrap();
+        assert_eq!(stored(dir), all, "before the new database exists");
+        let (mut new, _) = open_database(dir).unwrap();
+        for index in 0..10 {
+            new.insert(index, &[vec![1]]).unwrap();
+            new.sync().unwrap();
+            assert_eq!(stored(dir), all, "after entry {index}");
+        }
+        fs::remove_file(old.join(DATA_FILE)).unwrap();
+        assert_eq!(stored(dir), all, "before the old directory is gone");
+    }
+
+    #[test]
+    fn a_second_process_does_not_undo_a_replacement() {
+        let dir = tempfile::tempdir().unwrap();
+        let _store = leaking(dir.path(), 1);
+        let old = dir.path().join(OLD_LOG);
+        fs::rename(dir.path().join(LOG), &old).unwrap();
+        assert!(matches!(open(dir.path()), Err(StoreError::InUse(_))));
+        assert!(old.exists());
     }
 }
