@@ -13,7 +13,12 @@ use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::pki::{self, Certificate, Pki};
 use evergate_cluster_tests::{Result, until};
 use evergate_testkit::usage::Usage;
-use std::{ops::Range, time::Instant};
+use std::{
+    ops::Range,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
+};
 
 /// Users who are withdrawn, one after the other, in each way.
 const WITHDRAWN: u32 = 5;
@@ -21,8 +26,10 @@ const WITHDRAWN: u32 = 5;
 const WITHDRAWAL_GOAL_MS: f64 = 2000.0;
 /// Times that each user logs in and out in the soak.
 const PASSES: u32 = 5;
-/// Groups of users who are connected together in the soak. Memory and disk are read after each.
+/// Groups of users who are connected together in the soak. Memory is read after each.
 const GROUPS: u32 = 20;
+/// Short enough to see a new snapshot beside the old one.
+const DISK_SAMPLING: Duration = Duration::from_millis(10);
 
 /// A member with its users. Fields are in drop order.
 struct Gateway {
@@ -68,10 +75,25 @@ impl Gateway {
         Ok(self.member.status()?["ike_established"].as_u64())
     }
 
-    fn disk_bytes(&self) -> Result<u64> {
-        let files = walk(&self.member.dir().join("state"))?;
-        let sizes = files.iter().filter_map(|f| Some(f.metadata().ok()?.len()));
-        Ok(sizes.sum())
+    /// Does `work`, and returns the largest size of the state directory meanwhile, in bytes.
+    fn largest_state(&self, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+        let dir = self.member.dir().join("state");
+        let (working, is_done) = mpsc::channel::<()>();
+        thread::scope(|scope| {
+            let largest = scope.spawn(move || {
+                let mut largest = 0;
+                while is_done.recv_timeout(DISK_SAMPLING) == Err(RecvTimeoutError::Timeout) {
+                    // Files and directories may vanish while they are read.
+                    let files = walk(&dir).unwrap_or_default();
+                    let sizes = files.iter().filter_map(|f| Some(f.metadata().ok()?.len()));
+                    largest = largest.max(sizes.sum());
+                }
+                largest
+            });
+            let result = work();
+            drop(working);
+            result.map(|()| largest.join().expect("the thread cannot panic"))
+        })
     }
 }
 
@@ -123,12 +145,14 @@ pub(super) fn soak(args: &Args, results: &mut Results) -> Result<Vec<Line>> {
         let (mut memory, mut disk) = (0, 0);
         for group in 0..GROUPS {
             let users = group * size..(group + 1) * size;
-            let mut bench = gateway.bench("handshake --json", users)?;
-            let report = bench.line(PATIENCE)?;
-            ensure!(report["established"] == size, "logins failed: {report}");
+            let largest = gateway.largest_state(|| {
+                let report = gateway.bench("handshake --json", users)?.line(PATIENCE)?;
+                ensure!(report["established"] == size, "logins failed: {report}");
+                Ok(())
+            })?;
             if group >= GROUPS * 3 / 4 {
                 memory = memory.max(settle(&pids)?.rss_kib);
-                disk = disk.max(gateway.disk_bytes()?);
+                disk = disk.max(largest);
             }
         }
         turn.add("memory, MiB", memory as f64 / 1024.0)?;
