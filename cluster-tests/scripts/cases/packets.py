@@ -139,35 +139,44 @@ def latency(settings):
     return figures
 
 
-def tcp(settings, wireguard=False, encap=True, checksums=None, dataplane=""):
-    """One stream. With `checksums` a bridge joins the gateways, and clears them if it is false."""
+def prepare_stream(lab, settings, wireguard=False, encap=True, checksums=None, dataplane=""):
+    """With `checksums` a bridge joins the gateways, and clears them if it is false."""
+    lab.gateways("source", "sink", bridged=checksums is not None)
+    lab.hosts_with_addresses()
+    ports = [("wire", "to-a"), ("wire", "to-b")] if checksums is not None else []
+    for host, name in [("a", "wan"), ("b", "wan"), *ports]:
+        lab.single_packets(host, name, gro=host != "wire")
+    # A sender on a host of its own would fill its bursts of 64 KB.
+    lab.run("source", "sysctl", "-qw", "net.ipv4.tcp_min_tso_segs=45")
+    if checksums is False:
+        lab.run("wire", "nft", "--file", "-", stdin=ZERO_CHECKSUMS)
+    if checksums is not None:
+        lab.run("b", "nft", "--file", "-", stdin=COUNT_CHECKSUMS)
+    if wireguard:
+        gateways.wireguard(lab, gateways.wireguard_program(settings))
+    else:
+        gateways.evergate(lab, settings.binary, [gateways.B], dataplane, encap)
+    lab.wait_for_ping()
+    check_fast_path(lab, dataplane)
+    lab.start("sink", *BATCHED, "iperf3", "--server")
+    if checksums is False:
+        stream(lab, "--bytes 1M")
+        counter = re.search(r"packets (\d+)", lab.run("b", "nft", "list table ip bench"))
+        if counter[1] != "0":
+            raise Failure(f"{counter[1]} packets have kept their checksums")
+
+
+def tcp(settings, **options):
+    """One stream. `prepare_stream` takes the options."""
     with Lab() as lab:
-        lab.gateways("source", "sink", bridged=checksums is not None)
-        lab.hosts_with_addresses()
-        ports = [("wire", "to-a"), ("wire", "to-b")] if checksums is not None else []
-        for host, name in [("a", "wan"), ("b", "wan"), *ports]:
-            lab.single_packets(host, name, gro=host != "wire")
-        # A sender on a host of its own would fill its bursts of 64 KB.
-        lab.run("source", "sysctl", "-qw", "net.ipv4.tcp_min_tso_segs=45")
-        if checksums is False:
-            lab.run("wire", "nft", "--file", "-", stdin=ZERO_CHECKSUMS)
-        if checksums is not None:
-            lab.run("b", "nft", "--file", "-", stdin=COUNT_CHECKSUMS)
-        if wireguard:
-            gateways.wireguard(lab, gateways.wireguard_program(settings))
-        else:
-            gateways.evergate(lab, settings.binary, [gateways.B], dataplane, encap)
-        lab.wait_for_ping()
-        check_fast_path(lab, dataplane)
-        figures = stream(lab, settings)
-        if checksums is False:
-            counter = re.search(r"packets (\d+)", lab.run("b", "nft", "list table ip bench"))
-            if counter[1] != "0":
-                raise Failure(f"{counter[1]} packets have kept their checksums")
-        return figures
+        prepare_stream(lab, settings, **options)
+        with profiled(settings):
+            return stream(lab, f"--time {settings.seconds}", settings.seconds + 30)
 
 
-def stream(lab, settings):
+def stream(lab, length, timeout=30):
+    """`length` is an option of iperf3."""
+
     def client_seconds():
         return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
@@ -175,15 +184,12 @@ def stream(lab, settings):
         inner = sum(map(cpu_seconds, pids))
         return inner, inner + cpu_seconds(lab.processes["sink"].pid) + client_seconds()
 
-    pids = [softirq_thread(), *(process.pid for process in lab.processes.values())]
-    lab.start("sink", *BATCHED, "iperf3", "--server")
+    pids = [softirq_thread(), *(lab.processes[host].pid for host in "ab")]
     lab.wait("iperf3 to listen", lambda: ":5201" in lab.run("sink", "ss", "-Hltn"))
-    client = f"iperf3 --json --client 10.20.0.1 --congestion cubic --time {settings.seconds}"
-    with profiled(settings):
-        before = clocks()
-        report = lab.run("source", *BATCHED, *client.split(), timeout=settings.seconds + 30)
-        after = clocks()
-    report = json.loads(report)
+    client = f"iperf3 --json --client 10.20.0.1 --congestion cubic {length}"
+    before = clocks()
+    report = json.loads(lab.run("source", *BATCHED, *client.split(), timeout=timeout))
+    after = clocks()
     if "error" in report:
         raise Failure(f"iperf3: {report['error']}")
     received = report["end"]["sum_received"]

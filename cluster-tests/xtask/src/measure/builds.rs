@@ -68,7 +68,7 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
         let binary = [&args.old, &args.new][turn.case % 2];
         match name.trim_start_matches(OLD) {
             "kills" => args.kills.measure(binary, turn),
-            _ => args.settings.measure(name, binary, &bench, turn).map(drop),
+            _ => (args.settings.measure(name, (binary, None), &bench, turn)).map(drop),
         }
     });
     let lines = pairs.iter().map(|[old, new]| results.lines(new, Some(old)));

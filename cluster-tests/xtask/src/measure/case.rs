@@ -37,17 +37,19 @@ struct Report {
 pub(super) const OLD: &str = "old-";
 
 impl Settings {
-    /// Measures a case once, and returns the version of the program that it has measured.
+    /// Measures a case once, and returns the version of the program that it has measured. Some
+    /// cases run `old_binary` beside `binary`.
     pub(super) fn measure(
         &self,
         name: &str,
-        binary: &Path,
+        (binary, old_binary): (&Path, Option<&Path>),
         bench: &Path,
         turn: &mut Turn<'_>,
     ) -> Result<String> {
         let settings = json!({
             "case": name.trim_start_matches(OLD),
             "binary": binary,
+            "old_binary": old_binary,
             "bench": bench,
             "seconds": self.seconds,
             "tools": kept("bench"),

@@ -15,8 +15,8 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 /// The case that stands for the kernel's forwarding, which is measured within each case of IMIX.
 const FORWARDING: &str = "forwarding";
-/// The case of a peer that sends UDP checksums of zero.
-const ZERO: &str = "tcp-zero-checksums";
+/// The start of the name of a case that runs both binaries.
+const SAVINGS: &str = "savings-";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -89,9 +89,10 @@ impl Row {
             line(title, figure, [case, &format!("{OLD}{case}")], target)
         };
         let gateways = "gateways_s_per_gb";
-        let by_fast_path = |case: &str| {
-            let (fast, old) = (format!("{case}-fast"), format!("{OLD}{case}"));
-            tcp("the same by the fast path", gateways, [&fast, &old], None)
+        let saving = |title: &str, case: &str, most: Option<f64>| {
+            let key = |build| Key::new(&format!("{SAVINGS}{case}"), build);
+            let (title, target) = (title.to_owned(), most.map(AtMost));
+            Line { title, own: key("new"), other: Some(key("old")), target }
         };
         match self {
             Self::Imix => vec![
@@ -109,16 +110,16 @@ impl Row {
                 tcp("plain ESP", gateways, ["tcp-plain", "wireguard-go"], None),
             ],
             Self::Checksums => vec![
-                tcp("checksums of zero", gateways, [ZERO, "tcp-checksums"], None),
+                tcp("checksums of zero", gateways, ["tcp-zero-checksums", "tcp-checksums"], None),
             ],
             Self::Savings => vec![
-                since("TCP, CPU s/GB: ESP in UDP", "tcp", gateways, Some(AtMost(1.0))),
-                since("TCP, CPU s/GB: plain ESP", "tcp-plain", gateways, Some(AtMost(0.7))),
-                by_fast_path("tcp-plain"),
-                since("TCP, CPU s/GB: checksums of zero", ZERO, gateways, Some(AtMost(0.75))),
-                by_fast_path(ZERO),
-                since("IMIX, CPU µs per packet: by default", "imix", "us", Some(AtMost(0.8))),
-                since("IMIX, CPU µs per packet: fast path", "imix-fast", "us", Some(AtMost(0.75))),
+                saving("TCP, CPU s/GB: ESP in UDP", "tcp", Some(1.0)),
+                saving("TCP, CPU s/GB: plain ESP", "plain", Some(0.7)),
+                saving("  the new build by the fast path", "plain-fast", None),
+                saving("TCP, CPU s/GB: checksums of zero", "zero", Some(0.75)),
+                saving("  the new build by the fast path", "zero-fast", None),
+                saving("IMIX, CPU µs per packet: by default", "imix", Some(0.8)),
+                saving("IMIX, CPU µs per packet: fast path", "imix-fast", Some(0.75)),
             ],
             Self::Spread => spread_lines(),
             Self::Latency => vec![
@@ -181,9 +182,9 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     let mut programs = BTreeSet::new();
     results.rounds(args.rounds, &cases, |turn| {
         let name = &cases[turn.case];
-        let old = args.old_binary.as_ref().filter(|_| name.starts_with(OLD));
-        let binary = old.unwrap_or(&new);
-        programs.insert(args.settings.measure(name, binary, &bench, turn)?);
+        let old = args.old_binary.as_deref();
+        let binary = old.filter(|_| name.starts_with(OLD)).unwrap_or(&new);
+        programs.insert(args.settings.measure(name, (binary, old), &bench, turn)?);
         Ok(())
     });
     add_forwarding(results, &cases, args.rounds)?;
@@ -199,7 +200,8 @@ fn cases_of(lines: &[Line], has_old_binary: bool) -> Vec<String> {
     let mut cases = Vec::new();
     for line in lines {
         for Key { case, .. } in [&line.own].into_iter().chain(&line.other) {
-            let can_run = case != FORWARDING && (has_old_binary || !case.starts_with(OLD));
+            let needs_old = case.starts_with(OLD) || case.starts_with(SAVINGS);
+            let can_run = case != FORWARDING && (has_old_binary || !needs_old);
             if can_run && !cases.contains(case) {
                 cases.push(case.clone());
             }
