@@ -62,7 +62,10 @@ impl Batch for RxBatch {
         for (child, count) in &self.children {
             for packet in packets.by_ref().take(*count) {
                 let esp = bytes.split_off_mut(..packet.len).unwrap_or_default();
-                packet.verified = decrypt(child, esp);
+                // A panic must not lose the packets of other peers.
+                if let Some(verified) = contain("inbound-packet", || decrypt(child, esp)) {
+                    packet.verified = verified;
+                }
             }
         }
     }
