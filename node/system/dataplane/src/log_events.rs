@@ -9,6 +9,9 @@ evergate_catalog::events! {
     /// A thread of the data plane has ended unexpectedly, so some packets are no longer forwarded.
     /// Remedy: Restart the member. Unless another program removed the TUN device, report a bug.
     ERROR PlaneThreadFailed = "plane-thread-failed",
+    /// A saturated worker of the data plane cannot start a helper thread, and goes on alone.
+    /// Remedy: Raise the limit on the member's threads, such as `TasksMax`.
+    WARN HelperFailed = "helper-failed",
     /// At shutdown, the data plane could not stop its threads or remove its kernel state.
     /// Remedy: Start the member again, which removes what was left.
     ERROR PlaneStopFailed = "plane-stop-failed",

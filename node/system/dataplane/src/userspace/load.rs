@@ -12,6 +12,7 @@ use crate::{
         pipeline::{Batch, Pipeline, thread_cpu_time},
     },
 };
+use evergate_catalog::log;
 use std::{
     io, mem,
     sync::Arc,
@@ -173,7 +174,7 @@ impl<B: Batch> Spreader<B> {
         } else if self.pipeline.is_none() {
             match start(helpers) {
                 Ok(pipeline) => self.pipeline = Some(pipeline),
-                Err(error) => tracing::debug!(%error, "cannot start a helper thread"),
+                Err(error) => log!(HelperFailed, %error, "cannot start a helper thread"),
             }
         }
     }

@@ -30,7 +30,7 @@ fn every_carrier_carries_both_families_both_ways() {
 }
 
 #[test]
-fn so_it_does_with_helpers() {
+fn helpers_carry_both_families_by_every_carrier() {
     carry_all(true);
 }
 
