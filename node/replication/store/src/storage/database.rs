@@ -11,7 +11,7 @@ use evergate_tasks::{Task, contain};
 use std::{
     collections::BTreeSet,
     ffi::OsString,
-    fs, mem,
+    fs, io, mem,
     path::{Path, PathBuf},
 };
 
@@ -40,6 +40,9 @@ const CHUNK_HEADER: usize = 8;
 
 /// The file in which sled has all but its large pages.
 pub(super) const DATA_FILE: &str = "db";
+
+/// The directory in which each large page has a file.
+pub(super) const BLOBS: &str = "blobs";
 
 /// sled, and what it takes to make it durable.
 pub(super) struct Database {
@@ -83,7 +86,8 @@ impl Database {
     fn open_here(dir: &Path) -> Result<(Self, Vec<StoredBatch>), StoreError> {
         remove_files(dir, |name| {
             name.starts_with("snap.") && name.ends_with(".generating")
-        })?;
+        })
+        .map_err(StoreError::io(dir))?;
         let config = || {
             // Flush only explicitly.
             sled::Config::new()
@@ -94,8 +98,7 @@ impl Database {
         };
         let db = match config().open() {
             Err(sled::Error::Corruption { .. }) => {
-                // These files only index the data file; sled rebuilds them.
-                remove_files(dir, |name| name.starts_with("snap."))?;
+                remove_indexes(dir).map_err(StoreError::io(dir))?;
                 config().open()
             }
             other => other,
@@ -258,14 +261,14 @@ impl Database {
 
     /// sled merges small values into pages, and a page may become a file of its own.
     fn sync_blobs(&mut self) -> Result<(), StoreError> {
-        let dir = self.dir.join("blobs");
+        let dir = self.dir.join(BLOBS);
         let present = blobs(&self.dir)?;
         let new: Vec<_> = present.difference(&self.synced).cloned().collect();
         for name in &new {
             let path = dir.join(name);
             match fs::File::open(&path).and_then(|f| f.sync_all()) {
                 // Removed by sled meanwhile: nothing needs it.
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 other => other.map_err(StoreError::io(&path))?,
             }
         }
@@ -315,11 +318,16 @@ fn without_dump(error: &str) -> &str {
         .unwrap_or(error)
 }
 
-fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), StoreError> {
-    for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
-        let entry = entry.map_err(StoreError::io(dir))?;
+/// Removes the files that only index the data file. sled rebuilds them.
+pub(super) fn remove_indexes(dir: &Path) -> io::Result<()> {
+    remove_files(dir, |name| name.starts_with("snap."))
+}
+
+fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
         if entry.file_name().to_str().is_some_and(&which) {
-            fs::remove_file(entry.path()).map_err(StoreError::io(&entry.path()))?;
+            fs::remove_file(entry.path())?;
         }
     }
     Ok(())
@@ -327,7 +335,7 @@ fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), StoreErr
 
 /// The names of the files of big values, in the database with this directory.
 fn blobs(dir: &Path) -> Result<BTreeSet<OsString>, StoreError> {
-    let dir = dir.join("blobs");
+    let dir = dir.join(BLOBS);
     let entries = fs::read_dir(&dir).map_err(StoreError::io(&dir))?;
     let names = entries.map(|entry| Ok(entry.map_err(StoreError::io(&dir))?.file_name()));
     names.collect()

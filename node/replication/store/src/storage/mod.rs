@@ -7,6 +7,7 @@
 mod database;
 mod memory;
 mod meta;
+mod replacement;
 mod sled;
 mod snapshot_file;
 

@@ -3,7 +3,6 @@
 //! ```text
 //! DIR/meta                    what must be there (see the module `meta`)
 //! DIR/log/                    sled
-//! DIR/log.old/                the former sled, only while it is being replaced
 //! DIR/snapshots/snapshot-N    the state after N entries
 //! ```
 //! sled silently drops a damaged tail (see the module `database`), so its contents are checked
@@ -11,13 +10,13 @@
 
 use super::{
     Meta, OpenedStore, Store, StoreError,
-    database::{DATA_FILE, Database, StoredBatch},
+    database::{Database, StoredBatch},
     make_dir,
     meta::MetaFile,
+    replacement,
     snapshot_file::{SnapshotDir, sync_dir},
 };
 use std::{
-    fs, io,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -35,7 +34,6 @@ const LEAKED_FILES: usize = 16;
 const MOST_COPIED: usize = 16 << 20;
 
 const LOG: &str = "log";
-const OLD_LOG: &str = "log.old";
 
 /// A [`Store`] in a directory.
 struct SledStore {
@@ -58,8 +56,11 @@ pub(super) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
     let meta = open_meta(dir, &log)?;
     // sled's own lock does not cover a replacement.
     meta.lock()?;
-    recover_replacement(dir)?;
-    let (database, batches) = open_database(dir)?;
+    make_dir(&log)?;
+    // Sync the directory entry, or a power cut could lose the log.
+    sync_dir(dir).map_err(StoreError::io(dir))?;
+    replacement::recover(&log).map_err(StoreError::io(&log))?;
+    let (database, batches) = Database::open(&log)?;
     let mut store = SledStore {
         dir: dir.to_owned(),
         meta,
@@ -72,33 +73,6 @@ pub(super) fn open(dir: &Path) -> Result<OpenedStore, StoreError> {
         snapshots: Arc::new(SnapshotDir(snapshots)),
         entries,
     })
-}
-
-fn open_database(dir: &Path) -> Result<(Database, Vec<StoredBatch>), StoreError> {
-    let log = dir.join(LOG);
-    make_dir(&log)?;
-    // Sync the directory entry, or a power cut could lose the log.
-    sync_dir(dir).map_err(StoreError::io(dir))?;
-    Database::open(&log)
-}
-
-/// Undoes or completes a [replacement](SledStore::replace_database) that was interrupted.
-fn recover_replacement(dir: &Path) -> Result<(), StoreError> {
-    let (log, old) = (dir.join(LOG), dir.join(OLD_LOG));
-    let exists = old.join(DATA_FILE).try_exists();
-    if !exists.map_err(StoreError::io(&old))? {
-        return remove_dir(&old);
-    }
-    remove_dir(&log)?;
-    fs::rename(&old, &log).map_err(StoreError::io(&old))
-}
-
-/// Removes a directory with its contents, if it exists.
-fn remove_dir(dir: &Path) -> Result<(), StoreError> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other.map_err(StoreError::io(dir)),
-    }
 }
 
 fn open_meta(dir: &Path, log: &Path) -> Result<MetaFile, StoreError> {
@@ -194,22 +168,17 @@ impl SledStore {
         Ok(Some(kept))
     }
 
-    /// Replaces the database by a new one with only these batches. The old database is the valid
-    /// one as long as its data file exists.
+    /// Replaces the database by a new one with only these batches.
     fn replace_database(&mut self, kept: &[StoredBatch]) -> Result<(), StoreError> {
-        let (log, old) = (self.dir.join(LOG), self.dir.join(OLD_LOG));
-        fs::rename(&log, &old).map_err(StoreError::io(&log))?;
-        self.database = open_database(&self.dir)?.0;
+        let log = self.dir.join(LOG);
+        replacement::begin(&log).map_err(StoreError::io(&log))?;
+        self.database = Database::open(&log)?.0;
         for batch in kept {
             self.database.insert(batch.first, &batch.entries)?;
         }
         self.database.sync()?;
         self.batches = kept.iter().map(|b| (b.first, b.last())).collect();
-        // The removal must be durable before the new database gets entries that the old one lacks.
-        fs::remove_file(old.join(DATA_FILE))
-            .and_then(|()| sync_dir(&old))
-            .map_err(StoreError::io(&old))?;
-        remove_dir(&old)
+        replacement::commit(&log).map_err(StoreError::io(&log))
     }
 }
 
@@ -303,6 +272,7 @@ impl Store for SledStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn a_long_purge_is_spread_over_appends() {
@@ -340,7 +310,7 @@ mod tests {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir, copy.path());
         let entries = open(copy.path()).unwrap().entries;
-        assert!(!copy.path().join(OLD_LOG).exists());
+        assert!(!copy.path().join("log/old").exists());
         entries.into_iter().map(|(index, _)| index).collect()
     }
 
@@ -359,11 +329,15 @@ mod tests {
     fn files_that_outlive_two_purges_are_removed_and_no_entry_is() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
+        let elsewhere = tempfile::tempdir().unwrap();
+        drop(open_meta(dir, &dir.join(LOG)).unwrap());
+        std::os::unix::fs::symlink(elsewhere.path(), dir.join(LOG)).unwrap();
         let mut store = leaking(dir, 1);
         store.purge((1, 2)).unwrap();
         assert!(has_leak(dir), "the files may hold entries");
         store.purge((1, 6)).unwrap();
-        assert!(!has_leak(dir) && !dir.join(OLD_LOG).exists());
+        assert!(!has_leak(dir) && !dir.join("log/old").exists());
+        assert!(dir.join(LOG).is_symlink());
         assert_eq!(stored(dir), [7, 8, 9]);
         store.truncate(9).unwrap();
         store.append(9, &[vec![2], vec![3]], None).unwrap();
@@ -383,32 +357,37 @@ mod tests {
 
     #[test]
     fn an_interrupted_replacement_loses_no_entry() {
+        // Entries of this size make sled use files of big values.
+        const SIZE: usize = 30_000;
         let running = tempfile::tempdir().unwrap();
-        let _store = leaking(running.path(), 1);
+        let _store = leaking(running.path(), SIZE);
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         copy_dir(running.path(), dir);
-        let (log, old) = (dir.join(LOG), dir.join(OLD_LOG));
+        let log = dir.join(LOG);
+        assert!(fs::read_dir(log.join("blobs")).unwrap().count() > LEAKED_FILES);
         let all = Vec::from_iter(0..10);
-        fs::rename(&log, &old).unwrap();
+        replacement::begin(&log).unwrap();
         assert_eq!(stored(dir), all, "before the new database exists");
-        let (mut new, _) = open_database(dir).unwrap();
+        fs::rename(log.join("old/blobs"), log.join("blobs")).unwrap();
+        assert_eq!(stored(dir), all, "between the two moves");
+        fs::rename(log.join("blobs"), log.join("old/blobs")).unwrap();
+        let (mut new, _) = Database::open(&log).unwrap();
         for index in 0..10 {
-            new.insert(index, &[vec![1]]).unwrap();
+            new.insert(index, &[vec![1; SIZE]]).unwrap();
             new.sync().unwrap();
             assert_eq!(stored(dir), all, "after entry {index}");
         }
-        fs::remove_file(old.join(DATA_FILE)).unwrap();
-        assert_eq!(stored(dir), all, "before the old directory is gone");
+        fs::remove_file(log.join("old/db")).unwrap();
+        assert_eq!(stored(dir), all, "before the former database is gone");
     }
 
     #[test]
     fn a_second_process_does_not_undo_a_replacement() {
         let dir = tempfile::tempdir().unwrap();
         let _store = leaking(dir.path(), 1);
-        let old = dir.path().join(OLD_LOG);
-        fs::rename(dir.path().join(LOG), &old).unwrap();
+        replacement::begin(&dir.path().join(LOG)).unwrap();
         assert!(matches!(open(dir.path()), Err(StoreError::InUse(_))));
-        assert!(old.exists());
+        assert!(dir.path().join("log/old/db").exists());
     }
 }
