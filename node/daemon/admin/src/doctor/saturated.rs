@@ -81,7 +81,10 @@ fn advice(saturated: usize, workers: usize, resources: Resources) -> String {
         return format!("raise workers in [dataplane], which is {workers} on {cpus} CPUs");
     }
     let limit = match saturated < workers.min(cpus) {
-        true => "if one tunnel has most traffic, prefer AES-GCM and set per_cpu_sas at both ends",
+        true => {
+            "if one tunnel has most traffic, prefer AES-GCM, and set per_cpu_sas if the tunnel has \
+             many flows and the peer supports RFC 9611"
+        }
         false => "no CPU is left, so add CPUs, or spread the peers over more members",
     };
     match resources.has_fast_path {
