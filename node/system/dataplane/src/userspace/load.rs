@@ -36,6 +36,8 @@ const RUNNING: u64 = 60;
 /// The time without helpers after some that were of no use, as on a host whose CPUs other programs
 /// need. A pipeline takes up to a quarter more CPU time for the same packets.
 const BACKOFF: Duration = Duration::from_secs(1);
+/// The time without helpers after one could not start.
+const AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// The loads of the threads of all workers.
 pub(crate) struct Loads {
@@ -174,7 +176,10 @@ impl<B: Batch> Spreader<B> {
         } else if self.pipeline.is_none() {
             match start(helpers) {
                 Ok(pipeline) => self.pipeline = Some(pipeline),
-                Err(error) => log!(HelperFailed, %error, "cannot start a helper thread"),
+                Err(error) => {
+                    log!(HelperFailed, %error, "cannot start a helper thread");
+                    self.not_before = now + AFTER_FAILURE;
+                }
             }
         }
     }
