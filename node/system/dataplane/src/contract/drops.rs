@@ -62,7 +62,7 @@ drop_reasons! {
     /// [constant rate](../how-to/iptfs.md#a-constant-size-and-rate) of the Child SA carries.
     IptfsQueueFull = "iptfs_queue_full",
     /// Inbound: the kernel's receive buffer overflowed because a worker is overloaded. The kernel
-    /// also counts datagrams with a bad checksum here.
+    /// also counts datagrams with a bad checksum here, and counts joined datagrams (GRO) as one.
     Overrun = "overrun",
     /// Inbound: no SA has the SPI.
     UnknownSpi = "unknown_spi",
