@@ -211,3 +211,26 @@ fn a_reservation_that_ends_within_a_large_packet_is_used_up_and_no_more() {
         });
     });
 }
+
+#[test]
+fn a_full_socket_is_waited_for_once_in_a_batch() {
+    privileged(|| {
+        let pair = Pair::new();
+        // Packets that wait for a neighbour fill the socket's buffer.
+        pair.b.host.ip("link set wire arp off");
+        for setting in ["unres_qlen_bytes", "retrans_time_ms"] {
+            let name = format!("ipv4/neigh/wire/{setting}");
+            pair.a.host.sysctl(&name, "100000000");
+        }
+        ample(&pair, 0x1000, Case::IN_UDP);
+        let source = pair.a.host.udp("10.1.0.1:0");
+        source.set_nonblocking(true).unwrap();
+        // With a wait of 100 ms for each packet, that many would take longer than the test waits.
+        eventually("packets are dropped", || {
+            for _ in 0..100 {
+                let _ = source.send_to(&[0; 1200], "10.2.0.1:9");
+            }
+            pair.a.plane.totals().drops.get(DropReason::SendFailed) > 500
+        });
+    });
+}

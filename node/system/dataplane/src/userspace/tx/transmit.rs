@@ -124,6 +124,13 @@ impl<'t> Transmit<'t> {
                     next += count.max(1);
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                // The buffer is full. A wait for each further message would delay a hold or a stop.
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                    for TxMessage { run, packets } in &group[next..] {
+                        self.dropped(run, packets.clone(), DropReason::SendFailed);
+                    }
+                    return;
+                }
                 Err(e) => {
                     self.failed(socket, &group[next], &e);
                     next += 1;
