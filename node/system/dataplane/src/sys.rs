@@ -309,21 +309,17 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) segment: Option<usize>,
 }
 
-/// Sends at most [`BATCH`] datagrams and returns how many were accepted. An error refers to the
-/// first.
-pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>], wait: bool) -> io::Result<usize> {
+/// Sends at most [`BATCH`] datagrams without waiting, and returns how many were accepted. An error
+/// refers to the first.
+pub(crate) fn send(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>]) -> io::Result<usize> {
     // Clearing the buffers of a whole batch is too costly for a single message.
     match messages {
-        [_] => send_up_to::<1>(fd, messages, wait),
-        _ => send_up_to::<BATCH>(fd, messages, wait),
+        [_] => send_up_to::<1>(fd, messages),
+        _ => send_up_to::<BATCH>(fd, messages),
     }
 }
 
-fn send_up_to<const N: usize>(
-    fd: BorrowedFd<'_>,
-    messages: &[Outgoing<'_>],
-    wait: bool,
-) -> io::Result<usize> {
+fn send_up_to<const N: usize>(fd: BorrowedFd<'_>, messages: &[Outgoing<'_>]) -> io::Result<usize> {
     let count = messages.len().min(N);
     // SAFETY: all are plain data with pointers and lengths, for which zeros are valid.
     let (mut vectors, mut headers): ([[libc::iovec; 2]; N], [libc::mmsghdr; N]) =
@@ -369,7 +365,7 @@ fn send_up_to<const N: usize>(
             fd.as_raw_fd(),
             headers.as_mut_ptr(),
             u32::try_from(count).expect("a small number"),
-            if wait { 0 } else { libc::MSG_DONTWAIT },
+            libc::MSG_DONTWAIT,
         )
     })?;
     Ok(usize::try_from(sent).unwrap_or(0))
@@ -483,7 +479,6 @@ mod tests {
         let sent = send(
             client.as_fd(),
             &[message(b"one", 0x01), message(b"two!", 0xb9)],
-            true,
         );
         assert_eq!(sent.unwrap(), 2);
         await_readable(&server);
@@ -540,7 +535,7 @@ mod tests {
             traffic_class: None,
             mark: None,
         };
-        assert_eq!(send(client.as_fd(), &[message], true).unwrap(), 1);
+        assert_eq!(send(client.as_fd(), &[message]).unwrap(), 1);
         await_readable(&server);
         let mut batch = RecvBatch::new();
         assert_eq!(batch.recv(server.as_fd()).unwrap(), 1);

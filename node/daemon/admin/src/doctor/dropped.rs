@@ -40,7 +40,8 @@ const REASONS: [(&str, &str); 7] = [
     ),
     (
         "send_failed",
-        "the kernel refuses to send the packets: check the firewall and the route to the peer",
+        "the kernel refuses to send the packets: check the firewall, the route to the peer, and \
+         whether the link is slower than the traffic",
     ),
     (
         "overrun",

@@ -52,7 +52,7 @@ drop_reasons! {
     /// Outbound: the route to a peer leads into its own
     /// [interface](../how-to/route-based.md#what-stays-and-what-leaks).
     Loop = "loop",
-    /// Outbound: the kernel rejected the packet.
+    /// Outbound: the kernel rejected the packet, or the link is slower than the traffic.
     SendFailed = "send_failed",
     /// Outbound: there is no TCP connection to the peer now.
     NotConnected = "not_connected",

@@ -27,6 +27,7 @@ use evergate_esp::protocol::WESP;
 use evergate_sync::Mutex;
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm as xfrm;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::{
     collections::HashMap,
@@ -42,8 +43,6 @@ const ALWAYS_FITS: usize = 500;
 evergate_catalog::limits! {
     /// Buffers of outer sockets, in bytes. Some milliseconds at full speed.
     const BUFFER: usize = 4 << 20;
-    /// Send timeout on a full buffer. Then the packet is dropped.
-    const SEND_TIMEOUT: Duration = Duration::from_millis(100);
     /// Sockets for path MTU queries. One per local outer address; beyond that they are recreated.
     const MAX_MTU_SOCKETS: usize = 256;
 }
@@ -133,7 +132,6 @@ impl OuterSocket {
         let socket = Socket::new(domain, kind, Some(protocol))?;
         socket.set_mark(config.protection.mark)?;
         enlarge(&socket);
-        socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let (level, options) = if ipv4 {
             (libc::IPPROTO_IP, [libc::IP_PKTINFO, libc::IP_RECVTOS])
         } else {
@@ -300,25 +298,35 @@ impl OuterSocket {
     }
 
     /// Sends datagrams that must not be fragmented, and returns how many the kernel accepted. An
-    /// error refers to the first.
+    /// error refers to the first. A full buffer is an error too.
     pub(crate) fn send(&self, messages: &[sys::Outgoing<'_>]) -> io::Result<usize> {
-        let sent = sys::send(self.as_fd(), messages, true);
+        let sent = sys::send(self.as_fd(), messages);
         if sent.is_err() && self.queues_errors() {
             // The error may belong to a much earlier datagram. Reporting clears it, so retry.
-            return sys::send(self.as_fd(), messages, true);
+            return sys::send(self.as_fd(), messages);
         }
         sent
+    }
+
+    /// Waits until half of the buffer is free, or the time has passed.
+    pub(crate) fn wait_for_room(&self, time: Duration) {
+        let mut own = [PollFd::new(self.as_fd(), PollFlags::POLLOUT)];
+        // The next attempt to send reports whatever has ended the wait.
+        let _ = poll(
+            &mut own,
+            PollTimeout::try_from(time).unwrap_or(PollTimeout::MAX),
+        );
     }
 
     /// Sends a datagram that may be fragmented.
     pub(crate) fn send_fragmentable(&self, message: sys::Outgoing<'_>) -> io::Result<()> {
         let len = message.prefix.len() + message.data.len();
         if !self.sets_df || len <= ALWAYS_FITS {
-            return sys::send(self.as_fd(), &[message], false).map(|_| ());
+            return sys::send(self.as_fd(), &[message]).map(|_| ());
         }
         let _turn = self.unset_df.lock();
         self.set_df(false)?;
-        let sent = sys::send(self.as_fd(), &[message], false);
+        let sent = sys::send(self.as_fd(), &[message]);
         self.set_df(true)?;
         sent.map(|_| ())
     }

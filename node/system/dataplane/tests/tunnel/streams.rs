@@ -7,6 +7,7 @@ use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     os::fd::AsFd,
+    process::Command,
     thread,
 };
 
@@ -212,23 +213,22 @@ fn a_reservation_that_ends_within_a_large_packet_is_used_up_and_no_more() {
     });
 }
 
+/// The link sends a packet in 10 ms, and its queue is deeper than the socket's buffer. A worker
+/// that waited for room for each packet would drop none, and no request would reach it meanwhile.
 #[test]
-fn a_full_socket_is_waited_for_once_in_a_batch() {
+fn a_batch_waits_for_a_slow_link_only_so_long() {
     privileged(|| {
         let pair = Pair::new();
-        // Packets that wait for a neighbour fill the socket's buffer.
-        pair.b.host.ip("link set wire arp off");
-        for setting in ["unres_qlen_bytes", "retrans_time_ms"] {
-            let name = format!("ipv4/neigh/wire/{setting}");
-            pair.a.host.sysctl(&name, "100000000");
-        }
+        let slow = "qdisc add dev wire root tbf rate 1mbit burst 10k limit 100m".split(' ');
+        let shaped = pair.a.host.run(|| Command::new("tc").args(slow).status());
+        assert!(shaped.unwrap().success());
         ample(&pair, 0x1000, Case::IN_UDP);
         let source = pair.a.host.udp("10.1.0.1:0");
         source.set_nonblocking(true).unwrap();
-        // With a wait of 100 ms for each packet, that many would take longer than the test waits.
         eventually("packets are dropped", || {
-            for _ in 0..100 {
-                let _ = source.send_to(&[0; 1200], "10.2.0.1:9");
+            // Packets of changing sizes leave one by one.
+            for size in 1100..1200 {
+                let _ = source.send_to(&vec![0; size], "10.2.0.1:9");
             }
             pair.a.plane.totals().drops.get(DropReason::SendFailed) > 500
         });

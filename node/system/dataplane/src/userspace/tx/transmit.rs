@@ -19,7 +19,13 @@ use crate::{
 };
 use evergate_model::{Endpoints, TcpEnd, Transport};
 use smallvec::SmallVec;
-use std::{io, net::SocketAddr, ops::Range};
+use std::{cell::OnceCell, io, net::SocketAddr, ops::Range, time::Duration};
+
+evergate_catalog::limits! {
+    /// Time that a batch waits for full socket buffers. Its other packets are then dropped, so a
+    /// slow link does not delay a handover or a stop.
+    const SEND_TIMEOUT: Duration = Duration::from_millis(100);
+}
 
 /// Packets of a run that leave as one message.
 struct TxMessage<'t> {
@@ -33,6 +39,8 @@ struct Transmit<'t> {
     tx_batch: &'t TxBatch,
     tapped: &'t Option<Tapped>,
     unix_ms: u64,
+    /// When the wait for full buffers ends, since boot. The first full buffer sets it.
+    deadline: OnceCell<Duration>,
 }
 
 /// Sends a batch that is sealed, after the earlier batches of its Child SAs.
@@ -56,6 +64,7 @@ fn send_all(shared: &PlaneContext, worker: usize, tx_batch: &TxBatch) {
         tx_batch,
         tapped,
         unix_ms,
+        deadline: OnceCell::new(),
     };
     let allowed = |run: &GsoRun| {
         let open = tx_batch.gate(run).is_open(boot);
@@ -124,8 +133,10 @@ impl<'t> Transmit<'t> {
                     next += count.max(1);
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                // The buffer is full. A wait for each further message would delay a hold or a stop.
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
+                    if self.wait_for_room(socket) {
+                        continue;
+                    }
                     for TxMessage { run, packets } in &group[next..] {
                         self.dropped(run, packets.clone(), DropReason::SendFailed);
                     }
@@ -137,6 +148,20 @@ impl<'t> Transmit<'t> {
                 }
             }
         }
+    }
+
+    /// Waits for a full socket, unless the batch has used up its time. Returns whether it has
+    /// waited.
+    fn wait_for_room(&self, socket: &OuterSocket) -> bool {
+        let now = self.shared.clock().boot;
+        let left = self
+            .deadline
+            .get_or_init(|| now + SEND_TIMEOUT)
+            .saturating_sub(now);
+        if !left.is_zero() {
+            socket.wait_for_room(left);
+        }
+        !left.is_zero()
     }
 
     /// Handles a message that could not be sent.
