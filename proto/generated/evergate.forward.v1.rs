@@ -266,6 +266,9 @@ pub struct TrafficSample {
     /// The established IKE SAs of the whole cluster.
     #[prost(uint32, tag = "7")]
     pub ike_sas: u32,
+    /// The end of the step by the calendar. The cluster's clock stands still while no member runs.
+    #[prost(uint64, tag = "8")]
+    pub date_ms: u64,
 }
 /// What is known of the start of a gateway's epoch. Times are on the cluster's clock, and a field
 /// that is not known has its default.
@@ -304,6 +307,9 @@ pub struct TakeoverRecord {
     /// By their names in traces.
     #[prost(map = "string, message", tag = "14")]
     pub phases: ::std::collections::HashMap<::prost::alloc::string::String, TimedPhase>,
+    /// The start of the first phase by the calendar; 0 if no phase was measured.
+    #[prost(uint64, tag = "15")]
+    pub date_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimedPhase {

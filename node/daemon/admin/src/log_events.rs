@@ -61,6 +61,10 @@ evergate_catalog::events! {
     /// The leader cannot renew a certificate of the users' CA or the portal's, and keeps trying.
     /// Remedy: Remove the cause that the message names, before `certificate-expiring` is raised.
     WARN RenewalFailed = "renewal-failed",
+    /// The file with the history of traffic and takeovers cannot be read or written. Tunnels are
+    /// not affected, and the other members have copies.
+    /// Remedy: Check the room and the permissions in `state_dir`.
+    WARN HistoryNotKept = "history-not-kept",
     /// The socket of the administration API could not be removed at shutdown.
     /// Remedy: Check the permissions of its directory.
     WARN ApiSocketKept = "api-socket-kept",

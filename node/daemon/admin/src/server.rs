@@ -202,13 +202,16 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
     ] {
         task.spawn_until(&node.tasks, &node.stopping, work);
     }
-    // Certificates are dated by the host's clock, which a simulated member does not go by.
+    // Certificates are dated by the host's clock, which a simulated member does not go by. Nor has
+    // it a state directory.
     if doctor.environment.is_some() {
         Task::essential("renewals").spawn_until(
             &node.tasks,
             &node.stopping,
             crate::pki::upkeep::keep(member()),
         );
+        let kept = crate::history::file::keep(Arc::clone(node), Arc::clone(doctor));
+        Task::contained("history-file").spawn_tracked(&node.tasks, kept);
     }
     // These tasks have work to do when the member stops.
     Task::essential("monitor")

@@ -1,9 +1,11 @@
 //! The recent past of the cluster: its [`traffic`] and its [`takeovers`].
 //!
-//! The history is kept in memory, and costs no commit. Each member adds what it has measured, and
-//! asks the others for the changes of their copies: at each sample, and before it answers a call.
-//! Merging does not depend on the order, so the copies converge, and a member's figures outlive it.
+//! The history is kept in memory and in a [file](mod@file), and costs no commit. Each member adds
+//! what it has measured, and asks the others for the changes of their copies: at each sample, and
+//! before it answers a call. Merging does not depend on the order, so the copies converge, and a
+//! member's figures outlive it.
 
+pub(crate) mod file;
 mod takeovers;
 mod traffic;
 
@@ -21,7 +23,7 @@ use evergate_sync::Mutex;
 use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
 use takeovers::Takeovers;
-use traffic::{Reading, STEP_MS, Samples};
+use traffic::{KEPT_MS, Reading, STEP_MS, Samples};
 
 /// Sampling interval of the counters. A report of the doctor covers up to twice this time.
 pub(crate) const SAMPLING_PERIOD: Duration = Duration::from_secs(5);
@@ -52,8 +54,10 @@ impl History {
         let ike_sas: u32 = node
             .replica
             .read(|state| state.gateways().map(|(id, _)| state.established(id)).sum());
+        let now = parts.local.clock.now();
         let reading = Reading {
-            at_ms: parts.local.clock.now().0,
+            at_ms: now.0,
+            date_ms: parts.local.clock.shown(now),
             counters: [bytes_in, bytes_out, parts.events.established()],
             ike_sas,
         };
@@ -85,9 +89,9 @@ impl History {
         let pending_ms = micros(SAMPLING_PERIOD + SAMPLING_SLACK) / 1000;
         let until_ms = clock.now().0.saturating_sub(pending_ms);
         let mut samples = self.0.lock().samples.list(until_ms);
-        for sample in &mut samples {
-            sample.time_ms = clock.shown(UnixMillis(sample.time_ms));
-        }
+        let now_ms = clock.shown(clock.now());
+        let last_hour = now_ms.saturating_sub(KEPT_MS)..=now_ms + STEP_MS;
+        samples.retain(|sample| last_hour.contains(&sample.time_ms));
         GetHistoryResponse {
             samples,
             step_ms: STEP_MS,
@@ -101,14 +105,13 @@ impl History {
         limit: u32,
     ) -> ListTakeoversResponse {
         self.exchange(node).await;
-        let mut listed = self.0.lock().takeovers.list();
+        let date = |at_ms| node.clock.shown(UnixMillis(at_ms));
+        let mut listed = self.0.lock().takeovers.list(date);
         if limit > 0 {
             listed.truncate(limit as usize);
         }
-        let clock = &node.clock;
         node.replica.read(|state| {
             for (id, takeover) in &mut listed {
-                takeover.began_ms = clock.shown(UnixMillis(takeover.began_ms));
                 state
                     .gateway_name(GatewayId(*id))
                     .clone_into(&mut takeover.gateway);
@@ -200,6 +203,7 @@ mod tests {
         for at_ms in [10_000, 20_000] {
             let reading = Reading {
                 at_ms,
+                date_ms: at_ms,
                 counters: [at_ms, 0, 0],
                 ike_sas: 1,
             };

@@ -5,6 +5,7 @@
 
 use super::micros;
 use evergate_member::cluster::{MemberContext, TakeoverCause, TakeoverPhase, TimelineEntry};
+use evergate_model::UnixMillis;
 use evergate_proto::{
     admin::{self, Takeover},
     forward::{TakeoverRecord, TimedPhase},
@@ -57,11 +58,14 @@ impl Takeovers {
         changed.map(|(_, record)| record.clone()).collect()
     }
 
-    /// The takeovers, newest first, each with the ID of its gateway instead of the name.
-    pub(super) fn list(&self) -> Vec<(u32, Takeover)> {
+    /// The takeovers, newest first, each with the ID of its gateway instead of the name. `date`
+    /// converts a time on the cluster's clock, for those that no member has measured.
+    pub(super) fn list(&self, date: impl Fn(u64) -> u64) -> Vec<(u32, Takeover)> {
         let all = self.newest_first().into_iter();
         let known = all.filter(|r| r.epoch > 1 && !r.reason.is_empty());
-        known.map(|r| (r.gateway, self.describe(r))).collect()
+        known
+            .map(|r| (r.gateway, self.describe(r, &date)))
+            .collect()
     }
 
     fn newest_first(&self) -> Vec<&TakeoverRecord> {
@@ -70,7 +74,7 @@ impl Takeovers {
         all
     }
 
-    fn describe(&self, record: &TakeoverRecord) -> Takeover {
+    fn describe(&self, record: &TakeoverRecord, date: impl Fn(u64) -> u64) -> Takeover {
         let before = self.0.get(&(record.gateway, record.epoch - 1));
         let from = match before {
             Some((_, before)) if record.from.is_empty() => &before.to,
@@ -95,7 +99,10 @@ impl Takeovers {
             reason: record.reason.clone(),
             text: sentence(record, from),
             planned: record.reason != TAKEOVER,
-            began_ms: start_us / 1000,
+            began_ms: match record.date_ms {
+                0 => date(start_us / 1000),
+                measured => measured,
+            },
             phases,
             gap_us: gap_us(record),
             finished: record.served,
@@ -148,6 +155,7 @@ pub(super) fn measured(node: &MemberContext) -> Vec<TakeoverRecord> {
                     start_us: time_us(took.start),
                     duration_us: micros(took.end.duration_since(took.start)),
                 };
+                part.date_ms = node.clock.shown(UnixMillis(timed.start_us / 1000));
                 part.phases.insert(phase.label().to_owned(), timed);
                 if phase == TakeoverPhase::Announce {
                     (part.served, part.served_us) = (true, time_us(took.end));
@@ -196,6 +204,11 @@ fn union(mut a: TakeoverRecord, b: TakeoverRecord) -> TakeoverRecord {
         served_us: a.served_us.max(b.served_us),
         clock_error_us: a.clock_error_us.max(b.clock_error_us),
         ike_sas: a.ike_sas.max(b.ike_sas),
+        date_ms: [a.date_ms, b.date_ms]
+            .into_iter()
+            .filter(|known| *known > 0)
+            .min()
+            .unwrap_or(0),
         phases: a.phases,
     }
 }
@@ -263,7 +276,7 @@ mod tests {
     fn listed(parts: Vec<TakeoverRecord>) -> Vec<Takeover> {
         let mut all = Takeovers::default();
         all.merge(parts, 1);
-        all.list().into_iter().map(|(_, one)| one).collect()
+        all.list(|at| at).into_iter().map(|(_, one)| one).collect()
     }
 
     #[test]
@@ -311,7 +324,7 @@ mod tests {
         all.merge(vec![assigned(200, "m1"), assigned(3, "m1")], 2);
         assert!(all.changed_after(1).is_empty());
         assert_eq!(
-            (all.list().len(), all.list()[0].1.epoch),
+            (all.list(|at| at).len(), all.list(|at| at)[0].1.epoch),
             (MAX_TAKEOVERS, 200)
         );
     }

@@ -10,18 +10,20 @@ use std::{collections::BTreeMap, time::Duration};
 pub(super) const STEP_MS: u64 = 10_000;
 
 evergate_catalog::limits! {
-    /// Time for which members keep the history of traffic. It is kept in memory.
+    /// Time for which members keep the history of traffic. It is kept in memory, and in one file.
     const KEPT: Duration = Duration::from_secs(3_600);
 }
 
 /// [`KEPT`] in milliseconds.
-const KEPT_MS: u64 = KEPT.as_secs() * 1000;
+pub(super) const KEPT_MS: u64 = KEPT.as_secs() * 1000;
 
 /// The totals of this process at one time.
 #[derive(Clone, Copy)]
 pub(super) struct Reading {
     /// The cluster's clock; 0 while it is unknown.
     pub(super) at_ms: u64,
+    /// The same time by the calendar.
+    pub(super) date_ms: u64,
     /// Bytes from peers, bytes to peers, and handshakes.
     pub(super) counters: [u64; 3],
     /// The established IKE SAs of the cluster.
@@ -59,6 +61,7 @@ impl Samples {
                 bytes_out: sample.bytes_out.saturating_add(share[1]),
                 handshakes: sample.handshakes.saturating_add(share[2]),
                 ike_sas: now.ike_sas,
+                date_ms: (now.date_ms + end_ms).saturating_sub(now.at_ms),
             };
             from_ms = until_ms;
         }
@@ -87,7 +90,7 @@ impl Samples {
         own.take(2).collect()
     }
 
-    /// Sums up the steps that have ended by this time, oldest first.
+    /// Sums up the steps that have ended by this time on the cluster's clock, oldest first.
     pub(super) fn list(&self, until_ms: u64) -> Vec<HistorySample> {
         let ended = self.all.range(..=(until_ms, u64::MAX));
         let ended: Vec<TrafficSample> = ended.map(|(_, (_, sample))| *sample).collect();
@@ -101,7 +104,7 @@ fn sum(step: &[TrafficSample]) -> Option<HistorySample> {
     let total = |of: fn(&TrafficSample) -> u64| step.iter().map(of).fold(0, u64::saturating_add);
     let rate = |bytes: u64| bytes.saturating_mul(8) / (STEP_MS / 1000);
     Some(HistorySample {
-        time_ms: latest.end_ms,
+        time_ms: latest.date_ms,
         bits_in_per_second: rate(total(|s| s.bytes_in)),
         bits_out_per_second: rate(total(|s| s.bytes_out)),
         ike_sas: latest.ike_sas,
@@ -118,6 +121,7 @@ mod tests {
         for (at_ms, total) in readings {
             let reading = Reading {
                 at_ms,
+                date_ms: at_ms,
                 counters: [total, 0, total],
                 ike_sas: 7,
             };
