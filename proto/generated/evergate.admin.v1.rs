@@ -513,6 +513,12 @@ pub struct Device {
     /// When the device last logged in: milliseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "5")]
     pub last_login_ms: ::core::option::Option<u64>,
+    /// The user whose device it is.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether the device cannot log in before an administrator has approved it.
+    #[prost(bool, tag = "7")]
+    pub awaits_approval: bool,
 }
 impl ::prost::Name for Device {
     const NAME: &'static str = "Device";
@@ -522,6 +528,47 @@ impl ::prost::Name for Device {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/evergate.admin.v1.Device".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDevicesRequest {
+    /// Only devices whose login name, name or user contains this text, whatever its case.
+    #[prost(string, tag = "1")]
+    pub search: ::prost::alloc::string::String,
+    /// Only devices that await approval.
+    #[prost(bool, tag = "2")]
+    pub awaiting_approval: bool,
+    /// At most this many; 0 means all.
+    #[prost(uint32, tag = "3")]
+    pub page_size: u32,
+    /// Only later login names, for the next page.
+    #[prost(string, optional, tag = "4")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ListDevicesRequest {
+    const NAME: &'static str = "ListDevicesRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.ListDevicesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.ListDevicesRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApproveDeviceRequest {
+    /// The device's login name.
+    #[prost(string, tag = "1")]
+    pub login: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ApproveDeviceRequest {
+    const NAME: &'static str = "ApproveDeviceRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.ApproveDeviceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.ApproveDeviceRequest".into()
     }
 }
 /// A tunnel of a user.
@@ -1681,6 +1728,9 @@ pub struct GetStatusResponse {
     /// Absent while this member has relayed nothing and no gateway is shared.
     #[prost(message, optional, tag = "42")]
     pub relaying: ::core::option::Option<Relaying>,
+    /// The age of the last backup in milliseconds; unset if none is on record.
+    #[prost(uint64, optional, tag = "43")]
+    pub backup_age_ms: ::core::option::Option<u64>,
 }
 impl ::prost::Name for GetStatusResponse {
     const NAME: &'static str = "GetStatusResponse";
@@ -3437,6 +3487,13 @@ pub struct ListConnectionsRequest {
     /// OUT_OF_RANGE if that connection no longer exists.
     #[prost(string, optional, tag = "5")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only the connections of remote access if true, and only the others if false.
+    #[prost(bool, optional, tag = "6")]
+    pub remote_access: ::core::option::Option<bool>,
+    /// Only connections that are not up, have no Child SA, or have an outage. Disabled ones are left
+    /// out.
+    #[prost(bool, tag = "7")]
+    pub not_working: bool,
 }
 impl ::prost::Name for ListConnectionsRequest {
     const NAME: &'static str = "ListConnectionsRequest";
@@ -3479,6 +3536,12 @@ pub struct Connection {
     /// What is observed of the connection: an outage if it has one, or else its best tunnel.
     #[prost(message, optional, tag = "8")]
     pub observed: ::core::option::Option<Observation>,
+    /// Whether the connection is one of remote access: its peers log in as users, or get addresses.
+    #[prost(bool, tag = "9")]
+    pub remote_access: bool,
+    /// Set if the connection has one peer and one tunnel between whole networks.
+    #[prost(message, optional, tag = "10")]
+    pub site: ::core::option::Option<Site>,
 }
 impl ::prost::Name for Connection {
     const NAME: &'static str = "Connection";
@@ -3488,6 +3551,305 @@ impl ::prost::Name for Connection {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/evergate.admin.v1.Connection".into()
+    }
+}
+/// The settings of a connection that UpdateSite changes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Site {
+    /// The other gateway's address or host name; empty if it has no fixed one.
+    #[prost(string, tag = "1")]
+    pub peer: ::prost::alloc::string::String,
+    /// The other gateway's identity; empty if that is `peer`.
+    #[prost(string, tag = "2")]
+    pub peer_id: ::prost::alloc::string::String,
+    /// The networks behind the other gateway.
+    #[prost(string, repeated, tag = "3")]
+    pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The networks on this side; none for a route-based tunnel, which carries whatever is routed.
+    #[prost(string, repeated, tag = "4")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether there is a pre-shared key with the connection's name.
+    #[prost(bool, tag = "5")]
+    pub has_secret: bool,
+    /// The networks of either side that the live Child SAs do not carry in full, as after a change at
+    /// only one end. Empty without such an SA.
+    #[prost(string, repeated, tag = "6")]
+    pub uncarried_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Site {
+    const NAME: &'static str = "Site";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.Site".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.Site".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateSiteRequest {
+    /// The connection's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A new address or host name, or an empty text for none. An identity that was the address
+    /// changes with it.
+    #[prost(string, optional, tag = "2")]
+    pub peer: ::core::option::Option<::prost::alloc::string::String>,
+    /// A new identity; an empty text stands for `peer`.
+    #[prost(string, optional, tag = "3")]
+    pub peer_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// The networks behind the other gateway; without any, they stay.
+    #[prost(string, repeated, tag = "4")]
+    pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The networks on this side; without any, they stay.
+    #[prost(string, repeated, tag = "5")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A new pre-shared key; if empty, the key stays.
+    #[prost(string, tag = "6")]
+    pub secret: ::prost::alloc::string::String,
+    /// The conditions. `expected_version` refers to the whole policy.
+    #[prost(message, optional, tag = "7")]
+    pub options: ::core::option::Option<ChangeOptions>,
+}
+impl ::prost::Name for UpdateSiteRequest {
+    const NAME: &'static str = "UpdateSiteRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.UpdateSiteRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.UpdateSiteRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRemoteAccessRequest {}
+impl ::prost::Name for GetRemoteAccessRequest {
+    const NAME: &'static str = "GetRemoteAccessRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.GetRemoteAccessRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.GetRemoteAccessRequest".into()
+    }
+}
+/// The state of remote access. Each list has at most 1,000 items.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoteAccess {
+    /// Whether the policy has the entries that EnableRemoteAccess would add.
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    /// The connections of remote access.
+    #[prost(string, repeated, tag = "2")]
+    pub connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of them on which access rules have no effect.
+    #[prost(string, repeated, tag = "3")]
+    pub without_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The networks that these connections lead to; without a connection, the default of
+    /// EnableRemoteAccess.
+    #[prost(string, repeated, tag = "4")]
+    pub networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The groups that rules, quotas, connections or pools name. A local user can have only these.
+    #[prost(string, repeated, tag = "5")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The gateway's first outer address; empty on a standalone member.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+    /// The portal's address; empty if there is no portal.
+    #[prost(string, tag = "7")]
+    pub portal_url: ::prost::alloc::string::String,
+    /// The number of devices that await approval.
+    #[prost(uint64, tag = "8")]
+    pub devices_awaiting_approval: u64,
+    /// The rules that let everybody reach all of one of `networks`. Narrower rules restrict nobody
+    /// there.
+    #[prost(string, repeated, tag = "9")]
+    pub open_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RemoteAccess {
+    const NAME: &'static str = "RemoteAccess";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.RemoteAccess".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.RemoteAccess".into()
+    }
+}
+/// The order of a certificate by ACME. Whoever sends it agrees to the CA's terms of service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeOrder {
+    /// The URL of the ACME directory; by default that of Let's Encrypt.
+    #[prost(string, tag = "1")]
+    pub directory: ::prost::alloc::string::String,
+    /// The CA that is trusted for TLS with that directory; by default those of the members' hosts.
+    #[prost(bytes = "vec", tag = "2")]
+    pub cacert: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for AcmeOrder {
+    const NAME: &'static str = "AcmeOrder";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.AcmeOrder".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.AcmeOrder".into()
+    }
+}
+/// The contents of files with a certificate for the gateway.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayCertificate {
+    /// The certificate, with its intermediate ones.
+    #[prost(bytes = "vec", tag = "1")]
+    pub chain: ::prost::alloc::vec::Vec<u8>,
+    /// The certificate's private key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    /// A CA whose certificates may log in; empty if none.
+    #[prost(bytes = "vec", tag = "3")]
+    pub users_ca: ::prost::alloc::vec::Vec<u8>,
+    /// The revocation list of that CA.
+    #[prost(bytes = "vec", tag = "4")]
+    pub crl: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for GatewayCertificate {
+    const NAME: &'static str = "GatewayCertificate";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.GatewayCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.GatewayCertificate".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnableRemoteAccessRequest {
+    /// The host name or address that devices connect to; by default the gateway's address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The networks that users reach; by default those of the gateway's inner addresses.
+    #[prost(string, repeated, tag = "2")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The addresses that devices get; by default 10.99.0.0/22.
+    #[prost(string, tag = "3")]
+    pub pool: ::prost::alloc::string::String,
+    /// The DNS servers that devices use.
+    #[prost(string, repeated, tag = "4")]
+    pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The domains for which devices ask those servers.
+    #[prost(string, repeated, tag = "5")]
+    pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Gives the devices' packets the member's address, so that no route to the pool is needed.
+    #[prost(bool, tag = "6")]
+    pub masquerade: bool,
+    /// The domain to which a new users' CA is limited; by default `name`.
+    #[prost(string, tag = "7")]
+    pub permit: ::prost::alloc::string::String,
+    /// Orders the gateway's certificate, and creates no CA.
+    #[prost(message, optional, tag = "8")]
+    pub acme: ::core::option::Option<AcmeOrder>,
+    /// Uses this certificate, and creates no CA. It does not count beside `acme`.
+    #[prost(message, optional, tag = "9")]
+    pub certificate: ::core::option::Option<GatewayCertificate>,
+}
+impl ::prost::Name for EnableRemoteAccessRequest {
+    const NAME: &'static str = "EnableRemoteAccessRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.EnableRemoteAccessRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.EnableRemoteAccessRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnableRemoteAccessResponse {
+    /// The change of the policy.
+    #[prost(message, optional, tag = "1")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
+    /// The name of the connection.
+    #[prost(string, tag = "2")]
+    pub connection: ::prost::alloc::string::String,
+    /// The name that devices connect to, as given or by default.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The networks that users reach, as given or by default.
+    #[prost(string, repeated, tag = "4")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The addresses that devices get, as given or by default.
+    #[prost(string, tag = "5")]
+    pub pool: ::prost::alloc::string::String,
+    /// The route that hosts on this side need, in a sentence; empty if they need none.
+    #[prost(string, tag = "6")]
+    pub advice: ::prost::alloc::string::String,
+}
+impl ::prost::Name for EnableRemoteAccessResponse {
+    const NAME: &'static str = "EnableRemoteAccessResponse";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.EnableRemoteAccessResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.EnableRemoteAccessResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnablePortalRequest {
+    /// The address at which people open the portal: `<https://HOST`> or `<https://HOST:PORT`.>
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// The connection that devices get; by default "people".
+    #[prost(string, tag = "2")]
+    pub connection: ::prost::alloc::string::String,
+    /// What everybody may reach; by default the connection's networks, unless there are rules.
+    #[prost(string, repeated, tag = "3")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether each new device needs an administrator's approval.
+    #[prost(bool, tag = "4")]
+    pub approve_devices: bool,
+    /// Orders the portal's certificate.
+    #[prost(message, optional, tag = "5")]
+    pub acme: ::core::option::Option<AcmeOrder>,
+    /// The name of an OpenID provider to add; empty for none.
+    #[prost(string, tag = "6")]
+    pub provider: ::prost::alloc::string::String,
+    /// The keys of that provider, as for CreateResource.
+    #[prost(message, optional, tag = "7")]
+    pub provider_settings: ::core::option::Option<Settings>,
+    /// The files that these keys name.
+    #[prost(message, repeated, tag = "8")]
+    pub files: ::prost::alloc::vec::Vec<NamedFile>,
+}
+impl ::prost::Name for EnablePortalRequest {
+    const NAME: &'static str = "EnablePortalRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.EnablePortalRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.EnablePortalRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnablePortalResponse {
+    /// The change of the policy.
+    #[prost(message, optional, tag = "1")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
+    /// The portal's address.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The destinations of the new rule "everybody"; none if no rule was added.
+    #[prost(string, repeated, tag = "3")]
+    pub allowed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for EnablePortalResponse {
+    const NAME: &'static str = "EnablePortalResponse";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.EnablePortalResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.EnablePortalResponse".into()
     }
 }
 /// Why an exchange with a peer failed.
@@ -7023,6 +7385,53 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RemoveDevice"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the devices of all users, in the order of their login names.
+        pub async fn list_devices(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListDevicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Device>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ListDevices",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListDevices"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Lets a device log in that awaits approval. NOT_FOUND if there is no such device.
+        pub async fn approve_device(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApproveDeviceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Device>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ApproveDevice",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ApproveDevice"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Ends a user's sign-in at the portal. The user's tunnels then reach only what signing in needs.
         pub async fn end_sign_in(
             &mut self,
@@ -7781,6 +8190,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "AddSite"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes a site's peer, networks or pre-shared key, in one version of the policy. NOT_FOUND if
+        /// there is no such connection; FAILED_PRECONDITION if it has no `site`; otherwise as AddSite.
+        pub async fn update_site(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/UpdateSite",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "UpdateSite"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Removes a connection together with the pre-shared key of the same name, and the interface of
         /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         pub async fn remove_site(
@@ -7854,6 +8289,82 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetPeerSettings"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes how far remote access is set up.
+        pub async fn get_remote_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRemoteAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemoteAccess>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetRemoteAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetRemoteAccess"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds the connection "people" for the built-in clients of phones and laptops, with its pool and
+        /// its certificate. By default that is from a users' CA, which the call creates. INVALID_ARGUMENT
+        /// with a violation for each wrong field; FAILED_PRECONDITION if it exists, or an SA would end.
+        pub async fn enable_remote_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnableRemoteAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableRemoteAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/EnableRemoteAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("evergate.admin.v1.Admin", "EnableRemoteAccess"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds the portal, and turns access rules on for its connection. Fails as EnableRemoteAccess.
+        pub async fn enable_portal(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnablePortalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnablePortalResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/EnablePortal",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "EnablePortal"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the data plane counters of every member that answers within a second.
@@ -8457,6 +8968,25 @@ pub mod admin_server {
             tonic::Response<super::RemoveDeviceResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the ListDevices method.
+        type ListDevicesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Device, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Lists the devices of all users, in the order of their login names.
+        async fn list_devices(
+            &self,
+            request: tonic::Request<super::ListDevicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ListDevicesStream>,
+            tonic::Status,
+        >;
+        /// Lets a device log in that awaits approval. NOT_FOUND if there is no such device.
+        async fn approve_device(
+            &self,
+            request: tonic::Request<super::ApproveDeviceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Device>, tonic::Status>;
         /// Ends a user's sign-in at the portal. The user's tunnels then reach only what signing in needs.
         async fn end_sign_in(
             &self,
@@ -8736,6 +9266,15 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::AddSiteRequest>,
         ) -> std::result::Result<tonic::Response<super::AddSiteResponse>, tonic::Status>;
+        /// Changes a site's peer, networks or pre-shared key, in one version of the policy. NOT_FOUND if
+        /// there is no such connection; FAILED_PRECONDITION if it has no `site`; otherwise as AddSite.
+        async fn update_site(
+            &self,
+            request: tonic::Request<super::UpdateSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        >;
         /// Removes a connection together with the pre-shared key of the same name, and the interface of
         /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         async fn remove_site(
@@ -8760,6 +9299,29 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::GetPeerSettingsRequest>,
         ) -> std::result::Result<tonic::Response<super::PeerSettings>, tonic::Status>;
+        /// Describes how far remote access is set up.
+        async fn get_remote_access(
+            &self,
+            request: tonic::Request<super::GetRemoteAccessRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemoteAccess>, tonic::Status>;
+        /// Adds the connection "people" for the built-in clients of phones and laptops, with its pool and
+        /// its certificate. By default that is from a users' CA, which the call creates. INVALID_ARGUMENT
+        /// with a violation for each wrong field; FAILED_PRECONDITION if it exists, or an SA would end.
+        async fn enable_remote_access(
+            &self,
+            request: tonic::Request<super::EnableRemoteAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnableRemoteAccessResponse>,
+            tonic::Status,
+        >;
+        /// Adds the portal, and turns access rules on for its connection. Fails as EnableRemoteAccess.
+        async fn enable_portal(
+            &self,
+            request: tonic::Request<super::EnablePortalRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnablePortalResponse>,
+            tonic::Status,
+        >;
         /// Lists the data plane counters of every member that answers within a second.
         async fn list_traffic(
             &self,
@@ -11058,6 +11620,97 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/ListDevices" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListDevicesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::ListDevicesRequest>
+                    for ListDevicesSvc<T> {
+                        type Response = super::Device;
+                        type ResponseStream = T::ListDevicesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListDevicesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_devices(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListDevicesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ApproveDevice" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApproveDeviceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ApproveDeviceRequest>
+                    for ApproveDeviceSvc<T> {
+                        type Response = super::Device;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApproveDeviceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::approve_device(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApproveDeviceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/EndSignIn" => {
                     #[allow(non_camel_case_types)]
                     struct EndSignInSvc<T: Admin>(pub Arc<T>);
@@ -12401,6 +13054,49 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/UpdateSite" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateSiteSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::UpdateSiteRequest>
+                    for UpdateSiteSvc<T> {
+                        type Response = super::ApplyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateSiteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::update_site(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateSiteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/RemoveSite" => {
                     #[allow(non_camel_case_types)]
                     struct RemoveSiteSvc<T: Admin>(pub Arc<T>);
@@ -12517,6 +13213,141 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetPeerSettingsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetRemoteAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRemoteAccessSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::GetRemoteAccessRequest>
+                    for GetRemoteAccessSvc<T> {
+                        type Response = super::RemoteAccess;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRemoteAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_remote_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRemoteAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/EnableRemoteAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct EnableRemoteAccessSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::EnableRemoteAccessRequest>
+                    for EnableRemoteAccessSvc<T> {
+                        type Response = super::EnableRemoteAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EnableRemoteAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::enable_remote_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EnableRemoteAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/EnablePortal" => {
+                    #[allow(non_camel_case_types)]
+                    struct EnablePortalSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::EnablePortalRequest>
+                    for EnablePortalSvc<T> {
+                        type Response = super::EnablePortalResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EnablePortalRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::enable_portal(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EnablePortalSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

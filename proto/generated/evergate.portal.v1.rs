@@ -127,6 +127,9 @@ pub struct ProfileSettings {
     /// The DNS suffixes of networks in which it does not.
     #[prost(string, repeated, tag = "7")]
     pub trusted_domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the device cannot log in before an administrator has approved it.
+    #[prost(bool, tag = "8")]
+    pub awaits_approval: bool,
 }
 /// Generated client implementations.
 pub mod portal_client {

@@ -21,6 +21,8 @@ pub struct Portal {
     pub sign_in_grace: Duration,
     /// The number of devices that one person may have.
     pub max_devices: u16,
+    /// Whether a new device cannot log in before an administrator has approved it.
+    pub approve_devices: bool,
     /// The settings of the profiles.
     pub profile: ProfileSettings,
 }

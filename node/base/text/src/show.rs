@@ -1,6 +1,9 @@
 //! Numbers and times in words. Times are in UTC, like those of the log.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 /// A number, behind however many references a template has put before it.
 pub trait Number {
@@ -127,4 +130,68 @@ pub fn moment(unix_ms: impl Number) -> String {
     crate::moment(unix_ms.get())
         .replace('T', " ")
         .replace('Z', " UTC")
+}
+
+/// The addresses, the protocol and the ports of a traffic selector such as `10.0.0.1/32[tcp/443]`.
+/// A part that is missing is empty, and a single host has no prefix length.
+pub fn selector_parts(selector: &str) -> [&str; 3] {
+    let whole = selector.trim_end_matches(']');
+    let (network, service) = whole.split_once('[').unwrap_or((whole, ""));
+    let (protocol, ports) = service.split_once('/').unwrap_or((service, ""));
+    let one_host = if network.contains(':') { "/128" } else { "/32" };
+    [network.trim_end_matches(one_host), protocol, ports]
+}
+
+/// A traffic selector for people who know none: `10.0.0.1: websites (port 443)`.
+pub fn destination(selector: &str) -> String {
+    let [network, protocol, ports] = selector_parts(selector);
+    let prefix = network.split_once('/').and_then(|(address, length)| {
+        Some((address.parse::<IpAddr>().ok()?, length.parse::<u32>().ok()?))
+    });
+    let hosts = match prefix {
+        Some((IpAddr::V4(_), 0)) => "All IPv4 addresses".to_owned(),
+        Some((IpAddr::V6(_), 0)) => "All IPv6 addresses".to_owned(),
+        Some((IpAddr::V4(first), length)) => {
+            let last = first | Ipv4Addr::from(u32::MAX.checked_shr(length).unwrap_or(0));
+            format!("{first} to {last}")
+        }
+        Some((IpAddr::V6(first), length)) => {
+            let last = first | Ipv6Addr::from(u128::MAX.checked_shr(length).unwrap_or(0));
+            format!("{first} to {last}")
+        }
+        None => network.replace('-', " to "),
+    };
+    let service = match (protocol, ports) {
+        ("", _) => return hosts,
+        ("icmp" | "icmpv6" | "ipv6-icmp", _) => "ping".to_owned(),
+        ("tcp", "80" | "443") => format!("websites (port {ports})"),
+        ("tcp", "22") => "SSH".to_owned(),
+        ("tcp", "445") => "shared folders".to_owned(),
+        ("tcp", "3389") => "Remote Desktop".to_owned(),
+        (_, "") => format!("only {}", protocol.to_uppercase()),
+        _ => format!(
+            "{} port {}",
+            protocol.to_uppercase(),
+            ports.replace('-', " to ")
+        ),
+    };
+    format!("{hosts}: {service}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_destination_has_no_prefix_length_and_no_brackets() {
+        for (selector, words) in [
+            ("10.0.0.1/32[tcp/443]", "10.0.0.1: websites (port 443)"),
+            ("10.1.0.0/23", "10.1.0.0 to 10.1.1.255"),
+            ("0.0.0.0/0[icmp]", "All IPv4 addresses: ping"),
+            ("fd00::/120[udp/1-9]", "fd00:: to fd00::ff: UDP port 1 to 9"),
+            ("10.0.0.3-10.0.0.9[gre]", "10.0.0.3 to 10.0.0.9: only GRE"),
+        ] {
+            assert_eq!(destination(selector), words);
+        }
+    }
 }

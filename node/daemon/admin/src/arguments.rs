@@ -11,9 +11,10 @@ use evergate_proto::admin::{
     UpdateUserRequest, capture_request, rekey_request, terminate_request,
 };
 use evergate_proto::admin::{
-    ChangeUsersCaRequest, CreateSignInCodeRequest, EndSignInRequest, InviteUserRequest,
-    IssueCertificateRequest, RemoveDeviceRequest, ResetAccountsRequest, RevokeSessionsRequest,
-    SetMemberAddressRequest, change_users_ca_request::Change,
+    ApproveDeviceRequest, ChangeUsersCaRequest, CreateSignInCodeRequest, EnablePortalRequest,
+    EnableRemoteAccessRequest, EndSignInRequest, InviteUserRequest, IssueCertificateRequest,
+    RemoveDeviceRequest, ResetAccountsRequest, RevokeSessionsRequest, SetMemberAddressRequest,
+    UpdateSiteRequest, change_users_ca_request::Change,
 };
 
 /// A request that is audited.
@@ -95,6 +96,7 @@ arguments! {
     ApplyConfigRequest: expected_version, force, confirm_within_seconds;
     AddSiteRequest: name, peer, remote_networks, local_networks, address, peer_id, vendor, options;
     AddUserRequest: name, groups, addresses, expires_at_ms;
+    ApproveDeviceRequest: login;
     BackupRequest: ;
     CaptureRequest: target, keys, packets, seconds;
     ChangeUsersCaRequest: change;
@@ -104,6 +106,8 @@ arguments! {
     DeleteResourceRequest: kind, name, options;
     DrainGatewaysRequest: gateways, member, to, undo;
     DrainMemberRequest: member, undo, until_restart;
+    EnablePortalRequest: url, connection, allow, approve_devices, provider;
+    EnableRemoteAccessRequest: name, local_networks, pool, dns, domains, masquerade, permit;
     EndSignInRequest: name;
     FinalizeUpgradeRequest: ;
     InitiateRequest: connection, child;
@@ -128,6 +132,7 @@ arguments! {
     TerminateRequest: target;
     UnblockRequest: address, user;
     UpdateResourceRequest: kind, name, keys, before, options;
+    UpdateSiteRequest: name, peer, peer_id, remote_networks, local_networks, options;
 }
 
 impl Arguments for CreateTokenRequest {

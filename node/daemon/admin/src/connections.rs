@@ -1,13 +1,22 @@
 //! The configured connections and children, with their state in the cluster.
 
-use crate::{events, failures::ClusterFailures, lookup::candidates, observed::ClusterView};
+use crate::{
+    config::{remote_access::is_remote_access, sites},
+    events,
+    failures::ClusterFailures,
+    lookup::candidates,
+    observed::ClusterView,
+};
 use evergate_api::{AdminError, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
-use evergate_ike::policy;
+use evergate_ike::{
+    policy,
+    record::{AnyPhase, ChildState},
+};
 use evergate_member::cluster::MemberContext;
 use evergate_monitor::Monitor;
 use evergate_proto::{
-    admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState},
+    admin::{Connection, ConnectionChild, ListConnectionsRequest, Site, TunnelState},
     forward::ObserveRequest,
 };
 use evergate_state::{ConnectionCounts, Event, EventKind, PackedEvent, State};
@@ -15,7 +24,10 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 /// The activity of one connection, as recorded in the state.
 struct Activity {
@@ -55,6 +67,12 @@ pub(crate) async fn list(
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
     let positions = candidates(&policy, &request)?;
     let reported = ClusterFailures::gather(node, &request).await;
+    let mut outages = BTreeSet::new();
+    if request.not_working {
+        let view = ClusterView::gather(node, monitor).await;
+        let alerts = view.conditions().filter(|condition| condition.outage);
+        outages.extend(alerts.filter_map(|outage| Some(outage.alert.as_ref()?.subject.clone())));
+    }
     let mut page = Vec::new();
     let size = walk::page(request.page_size);
     for piece in positions.chunks(walk::PIECE) {
@@ -63,7 +81,12 @@ pub(crate) async fn list(
         let read = move |state: &State| activities(state, &known, &piece);
         for activity in walk::piece(&node.replica, read).await {
             let name = &policy.connections[activity.position].name;
-            if wanted == TunnelState::Unspecified || wanted == activity.overall(name, &reported) {
+            let state = activity.overall(name, &reported);
+            let has_child = activity.counts.live_children.values().any(|live| *live > 0);
+            let works = state == TunnelState::Up && has_child && !outages.contains(name);
+            if [TunnelState::Unspecified, state].contains(&wanted)
+                && !(request.not_working && works)
+            {
                 page.push(activity);
             }
         }
@@ -95,7 +118,17 @@ pub(crate) async fn list(
         .map(move |(activity, observed)| {
             let connection = &policy.connections[activity.position];
             let failure = failures.get(&connection.name);
+            let mut site = sites::describe(&policy, connection);
+            if let Some(site) = site
+                .as_mut()
+                .filter(|_| activity.counts.sas.established > 0)
+            {
+                site.uncarried_networks = node
+                    .replica
+                    .read(|state| uncarried(state, &connection.name, site));
+            }
             Connection {
+                site,
                 observed: Some(observed),
                 last_failure: failure
                     .map(|(number, event)| events::to_proto(&node, *number, event)),
@@ -103,6 +136,16 @@ pub(crate) async fn list(
             }
         });
     Ok(stream::iter(described).boxed())
+}
+
+/// The networks of a site that its tunnels do not carry. A site has one peer, and so few IKE SAs.
+fn uncarried(state: &State, name: &str, site: &Site) -> Vec<String> {
+    let sas = state.sas_for_after(name, None).take(walk::PIECE);
+    let children = sas
+        .filter_map(|sa| sa.phase.established())
+        .flat_map(|sa| &sa.children);
+    let live = children.filter(|child| child.state == ChildState::Live);
+    sites::uncarried(site, &Vec::from_iter(live))
 }
 
 fn activities(state: &State, policy: &policy::Policy, positions: &[usize]) -> Vec<Activity> {
@@ -182,6 +225,8 @@ fn describe(
         explanation: reported.failures.get(&connection.name).cloned(),
         last_failure: None,
         observed: None,
+        remote_access: is_remote_access(connection),
+        site: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Finds the connections, SAs and gateways that a request names.
 
+use crate::config::remote_access::is_remote_access;
 use evergate_api::{AdminError, search::Search, walk};
 use evergate_ike::{
     policy::{Connection, Policy, RedirectPolicy},
@@ -80,14 +81,20 @@ pub(crate) fn candidates(
     policy: &Policy,
     request: &ListConnectionsRequest,
 ) -> Result<Vec<usize>, AdminError> {
-    let names = Vec::from_iter(policy.connections.iter().map(|c| c.name.as_str()));
+    let all = Vec::from_iter(&policy.connections);
+    let names = Vec::from_iter(all.iter().map(|c| c.name.as_str()));
     let search = Search::new(&request.search)?;
     let mut positions = search.positions(&names, request.after.as_deref())?;
     if let Some(name) = &request.name {
         connection(policy, name)?;
         positions.retain(|at| names[*at] == name.as_str());
     }
-    if request.state() == TunnelState::Unspecified {
+    if let Some(wanted) = request.remote_access {
+        positions.retain(|at| is_remote_access(all[*at]) == wanted);
+    }
+    if request.not_working {
+        positions.retain(|at| !all[*at].disabled);
+    } else if request.state() == TunnelState::Unspecified {
         positions.truncate(walk::page(request.page_size));
     }
     Ok(positions)

@@ -415,6 +415,41 @@ impl Admin for AdminService {
         Ok(Response::new(added))
     }
 
+    async fn update_site(&self, request: Request<UpdateSiteRequest>) -> Reply<ApplyConfigResponse> {
+        let call = self.policy_call(&request)?;
+        let request = request.into_inner();
+        let is_dry_run = request.options.is_some_and(|options| options.dry_run);
+        let done = self.in_turn(call.update_site(request)).await?;
+        self.conclude_change(done, is_dry_run).await
+    }
+
+    async fn get_remote_access(&self, _: Request<GetRemoteAccessRequest>) -> Reply<RemoteAccess> {
+        Ok(Response::new(config::remote_access::get(&self.node).await?))
+    }
+
+    async fn enable_remote_access(
+        &self,
+        request: Request<EnableRemoteAccessRequest>,
+    ) -> Reply<EnableRemoteAccessResponse> {
+        let call = self.policy_call(&request)?;
+        let enabled = call.enable_remote_access(request.into_inner());
+        let (applied, mut done) = self.in_turn(enabled).await?;
+        done.applied = Some(self.conclude_change(applied, false).await?.into_inner());
+        Ok(Response::new(done))
+    }
+
+    async fn enable_portal(
+        &self,
+        request: Request<EnablePortalRequest>,
+    ) -> Reply<EnablePortalResponse> {
+        let call = self.policy_call(&request)?;
+        let (applied, mut done) = self
+            .in_turn(call.enable_portal(request.into_inner()))
+            .await?;
+        done.applied = Some(self.conclude_change(applied, false).await?.into_inner());
+        Ok(Response::new(done))
+    }
+
     async fn remove_site(&self, request: Request<RemoveSiteRequest>) -> Reply<ApplyConfigResponse> {
         let call = self.policy_call(&request)?;
         let request = request.into_inner();
@@ -660,6 +695,23 @@ impl Admin for AdminService {
         request: Request<RemoveDeviceRequest>,
     ) -> Reply<RemoveDeviceResponse> {
         self.withdrawal(request, accounts::remove_device).await
+    }
+
+    type ListDevicesStream = Items<Device>;
+
+    async fn list_devices(
+        &self,
+        request: Request<ListDevicesRequest>,
+    ) -> Reply<Self::ListDevicesStream> {
+        Ok(items(accounts::list_devices(
+            &self.node,
+            request.into_inner(),
+        )?))
+    }
+
+    async fn approve_device(&self, request: Request<ApproveDeviceRequest>) -> Reply<Device> {
+        self.audited(request, |node, r| accounts::approve_device(node, r))
+            .await
     }
 
     async fn end_sign_in(&self, request: Request<EndSignInRequest>) -> Reply<EndSignInResponse> {

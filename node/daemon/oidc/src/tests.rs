@@ -244,6 +244,7 @@ fn a_sign_in_at_the_portal_gives_no_session_of_the_console() {
             gateway_address: None,
             sign_in_lifetime: Duration::ZERO,
             max_devices: 1,
+            approve_devices: false,
             profile: ProfileSettings::default(),
         }),
         ..AccessPolicy::default()
@@ -397,6 +398,7 @@ fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
         sign_in_lifetime: provider.check_interval,
         sign_in_grace: provider.check_interval,
         max_devices: 1,
+        approve_devices: false,
         profile: Default::default(),
     };
     let access = AccessPolicy {

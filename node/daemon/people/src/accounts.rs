@@ -7,16 +7,18 @@ use crate::{
     tokens::TokenKind,
     users,
 };
-use evergate_api::{AdminError, commit};
+use evergate_api::{AdminError, commit, search::Search, walk};
 use evergate_gateway::clock::ClusterClock;
 use evergate_handle::MemberHandle;
 use evergate_ike::record::{AnyPhase, Record};
 use evergate_model::{UnixMillis, portal::Portal, selector::TrafficSelector};
 use evergate_proto::admin::{
-    self, AddUserRequest, Device, EndSignInRequest, EndSignInResponse, InviteUserRequest,
-    InviteUserResponse, Person, PersonTunnel, RemoveDeviceRequest, RemoveDeviceResponse,
+    self, AddUserRequest, ApproveDeviceRequest, Device, EndSignInRequest, EndSignInResponse,
+    InviteUserRequest, InviteUserResponse, ListDevicesRequest, Person, PersonTunnel,
+    RemoveDeviceRequest, RemoveDeviceResponse,
 };
 use evergate_state::{Account, Command, Invitation, PeopleCommand, Restriction, State};
+use futures::{Stream, StreamExt, future::ready, stream};
 use std::{cmp::Reverse, time::Duration};
 
 evergate_catalog::limits! {
@@ -88,15 +90,72 @@ pub async fn invite(
     })
 }
 
+fn device(state: &State, login: &str) -> Option<Device> {
+    let device = state.enrolled_device(login)?;
+    Some(Device {
+        login: login.to_owned(),
+        label: device.label.clone(),
+        format: device.format.clone(),
+        created_ms: device.created.0,
+        last_login_ms: device.last_login.map(|at| at.0),
+        user: device.owner.clone(),
+        awaits_approval: state.awaits_approval(login),
+    })
+}
+
+fn find_device(node: &MemberHandle, login: &str) -> Result<Device, AdminError> {
+    let login = login.to_lowercase();
+    let found = node.replica.read(|state| device(state, &login));
+    found.ok_or_else(|| AdminError::NotFound(format!("there is no device {login:?}")))
+}
+
+/// The devices of all users, in the order of their login names.
+pub fn list_devices(
+    node: &MemberHandle,
+    request: ListDevicesRequest,
+) -> Result<impl Stream<Item = Device> + Send + use<>, AdminError> {
+    let search = Search::new(&request.search)?;
+    let read = |state: &State, after: Option<String>| -> Vec<Device> {
+        let piece = state.devices_after(after.as_deref()).take(walk::PIECE);
+        piece
+            .filter_map(|(login, _)| device(state, login))
+            .collect()
+    };
+    let is_wanted = move |device: &Device| {
+        let names = [&device.login, &device.label, &device.user];
+        (device.awaits_approval || !request.awaiting_approval)
+            && names.iter().any(|name| search.finds(name))
+    };
+    let after = request.after.map(|after| after.to_lowercase());
+    let all = walk::pieces(node.replica.clone(), after, read, |device: &Device| {
+        device.login.clone()
+    });
+    let wanted = all
+        .flat_map(stream::iter)
+        .filter(move |device| ready(is_wanted(device)));
+    Ok(wanted.take(walk::page(request.page_size)))
+}
+
+/// Lets a device log in. That can be repeated.
+pub async fn approve_device(
+    node: &MemberHandle,
+    request: ApproveDeviceRequest,
+) -> Result<Device, AdminError> {
+    let device = find_device(node, &request.login)?;
+    let change = PeopleCommand::ApproveDevice(device.login.clone());
+    commit(node, command(&device.user, change)).await?;
+    Ok(Device {
+        awaits_approval: false,
+        ..device
+    })
+}
+
 /// Removes a device, which ends its tunnels.
 pub async fn remove_device(
     node: &MemberHandle,
     request: RemoveDeviceRequest,
 ) -> Result<RemoveDeviceResponse, AdminError> {
-    let login = request.login.to_lowercase();
-    let owner = |state: &State| state.enrolled_device(&login).map(|d| d.owner.clone());
-    let unknown = || AdminError::NotFound(format!("there is no device {login:?}"));
-    let user = node.replica.read(owner).ok_or_else(unknown)?;
+    let Device { login, user, .. } = find_device(node, &request.login)?;
     let change = PeopleCommand::RemoveDevice { login, keep: None };
     commit(node, command(&user, change)).await?;
     Ok(RemoveDeviceResponse { user })
@@ -141,16 +200,8 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     let account = state.account(name).unwrap_or(&none);
     let principal = &state.principal_of_user(name);
     let limits = state.access_limits(principal, groups, now);
-    let devices = account.devices.iter().filter_map(|login| {
-        let device = state.enrolled_device(login)?;
-        Some(Device {
-            login: login.clone(),
-            label: device.label.clone(),
-            format: device.format.clone(),
-            created_ms: device.created.0,
-            last_login_ms: device.last_login.map(|at| at.0),
-        })
-    });
+    let devices = account.devices.iter();
+    let devices = devices.filter_map(|login| device(state, login));
     let admissions = Admissions::of(state, principal, state.tunnels_of_person(name), now).current;
     let destinations = destinations(state, &admissions, now);
     let records = admissions.iter().flat_map(|admission| &admission.tunnels);

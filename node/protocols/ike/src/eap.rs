@@ -58,6 +58,9 @@ pub enum LoginFailure {
     /// The user may not log in.
     #[error("the user is disabled, suspended or removed, or must sign in at the portal first")]
     Disabled,
+    /// The password is right, but the device has not been approved.
+    #[error("the device awaits an administrator's approval")]
+    NotApproved,
     /// The method names a different user than the EAP identity.
     #[error("the user name in the EAP method differs from the EAP identity")]
     OtherName,

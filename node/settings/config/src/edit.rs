@@ -98,8 +98,8 @@ impl EntryEdit {
         self.apply_with(&[], present, now)
     }
 
-    /// Like [`Self::apply`], together with edits of other entries, which name no files. Only the
-    /// result of all edits is validated.
+    /// Like [`Self::apply`], together with edits of other entries, whose files must be among
+    /// those of this edit. Only the result of all edits is validated.
     ///
     /// # Errors
     /// See [`EditError`].

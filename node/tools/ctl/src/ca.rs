@@ -98,7 +98,7 @@ pub(super) async fn run(
 }
 
 /// Makes a change.
-pub(super) async fn change(
+async fn change(
     client: &mut Client,
     arguments: &CtlArgs,
     wanted: Change,
@@ -113,7 +113,7 @@ pub(super) async fn change(
 }
 
 /// Generates a key, and has it certified on these terms.
-pub(super) async fn certified_key(
+async fn certified_key(
     client: &mut Client,
     arguments: &CtlArgs,
     terms: IssueCertificateRequest,

@@ -18,6 +18,12 @@ pub(super) struct ConnectionsArgs {
     /// Only connections in this state
     #[arg(long, value_parser = ["up", "down", "connecting", "unresponsive"])]
     state: Option<String>,
+    /// Only sites, and no connection of remote access
+    #[arg(long)]
+    sites: bool,
+    /// Only connections that are not up, have no Child SA, or have an outage
+    #[arg(long)]
+    not_working: bool,
     #[command(flatten)]
     selection: Selection,
 }
@@ -36,6 +42,8 @@ pub(super) async fn run(
         state: state.unwrap_or_default().into(),
         page_size: wanted.selection.limit.unwrap_or(0),
         after: wanted.selection.after.clone(),
+        remote_access: wanted.sites.then_some(false),
+        not_working: wanted.not_working,
     };
     let all = collect(client.list_connections(timed(arguments, request)).await?).await?;
     let head = [
@@ -57,6 +65,13 @@ pub(super) async fn run(
             .filter(|seen| connection.ike_sas > 0 && (in_detail || seen.outage))
         {
             text += &format!("\n{}: {}\n", connection.name, seen.text);
+        }
+        let uncarried = connection
+            .site
+            .as_ref()
+            .map(|site| site.uncarried_networks.join(", "));
+        if let Some(networks) = uncarried.filter(|networks| in_detail && !networks.is_empty()) {
+            text += &format!("\nthe open tunnel does not carry all of {networks}\n");
         }
         if in_detail || lacks_something {
             text.extend(

@@ -12,10 +12,8 @@ mod config;
 mod connect;
 mod connections;
 mod console;
-mod draft;
 mod error;
 mod events;
-mod gateway_addresses;
 mod help;
 mod inventory;
 mod listed;
@@ -507,6 +505,38 @@ fn with_remarks(arguments: &CtlArgs, result: String, remarks: &str) -> String {
 /// A line for each warning.
 fn warned(warnings: &[String]) -> String {
     warnings.iter().map(|w| format!("warning: {w}\n")).collect()
+}
+
+/// The messages of a change's warnings, without their places in a document that nobody sees.
+fn warnings_of(done: Option<&evergate_proto::admin::ApplyConfigResponse>) -> Vec<String> {
+    let lines = done.into_iter().flat_map(|done| &done.warnings);
+    let message = |line: &String| {
+        line.split_once("warning: ")
+            .map_or(&line[..], |(_, rest)| rest)
+            .to_owned()
+    };
+    lines.map(message).collect()
+}
+
+/// The error of a call that changes the policy, with arguments in place of the request's fields.
+fn refusal(arguments: &CtlArgs, status: &Status, names: &[(&str, &str)]) -> CtlError {
+    if status.code() != Code::InvalidArgument {
+        return error_message(arguments, status);
+    }
+    let lines = status.message().lines().map(|line| {
+        let renamed = names.iter().find_map(|(field, argument)| {
+            let problem = line.strip_prefix(*field)?.strip_prefix(": ")?;
+            Some(format!("{argument}: {problem}"))
+        });
+        renamed.unwrap_or_else(|| line.to_owned())
+    });
+    let lines = Vec::from_iter(lines).join("\n");
+    CtlError::Refused(format!("nothing was changed\n{lines}"))
+}
+
+/// Values as a request has them.
+fn texts(all: &[impl ToString]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
 }
 
 /// The output of a command that has made a token: the token, unless it is written to `out`.

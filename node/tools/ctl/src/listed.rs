@@ -7,7 +7,7 @@ use serde_json::Value;
 use tonic::{Response, Status, Streaming};
 
 /// The options that select from a list of named items.
-#[derive(Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Selection {
     /// Only names that contain this text, whatever its case
     #[arg(long, value_name = "TEXT")]

@@ -1,10 +1,15 @@
 //! The commands of `evergate ctl user` that are about the portal: invitations, sign-ins and
 //! devices.
 
-use super::{Client, CtlArgs, cluster, listed::moment, tables::table, timed, with_remarks};
+use super::{
+    Client, CtlArgs, cluster,
+    listed::{Selection, collect, listed, moment},
+    tables::table,
+    timed, with_remarks,
+};
 use evergate_proto::admin::{
-    Device, EndSignInRequest, GetPersonRequest, InviteUserRequest, Person, PersonTunnel,
-    RemoveDeviceRequest, Restriction,
+    ApproveDeviceRequest, Device, EndSignInRequest, GetPersonRequest, InviteUserRequest,
+    ListDevicesRequest, Person, PersonTunnel, RemoveDeviceRequest, Restriction,
 };
 use std::time::Duration;
 use tonic::Status;
@@ -32,9 +37,22 @@ pub(super) enum PersonCommand {
         /// The user's name
         name: String,
     },
+    /// List the devices of all users
+    Devices {
+        /// Only devices that await approval
+        #[arg(long)]
+        waiting: bool,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Let a device log in that awaits approval
+    ApproveDevice {
+        /// The device's login name, as `ctl user devices` lists it
+        login: String,
+    },
     /// Remove a device, and end its tunnels
     RemoveDevice {
-        /// The device's login name, as `ctl user show` lists it
+        /// The device's login name, as `ctl user devices` lists it
         login: String,
     },
 }
@@ -72,6 +90,25 @@ pub(super) async fn run(
             let done = client.end_sign_in(request).await?;
             let line = format!("user {name} is signed out\n");
             Ok(arguments.show(done.get_ref(), line))
+        }
+        PersonCommand::Devices { waiting, selection } => {
+            let request = ListDevicesRequest {
+                search: selection.search.unwrap_or_default(),
+                awaiting_approval: waiting,
+                page_size: selection.limit.unwrap_or(0),
+                after: selection.after,
+            };
+            let all = collect(client.list_devices(timed(arguments, request)).await?).await?;
+            Ok(listed(arguments, &all, DEVICE_HEAD, device_row))
+        }
+        PersonCommand::ApproveDevice { login } => {
+            let request = timed(arguments, ApproveDeviceRequest { login });
+            let device = client.approve_device(request).await?.into_inner();
+            let line = format!(
+                "device {} of user {} is approved\n",
+                device.login, device.user
+            );
+            Ok(arguments.show(&device, line))
         }
         PersonCommand::RemoveDevice { login } => {
             let request = RemoveDeviceRequest {
@@ -136,9 +173,8 @@ fn text(person: &Person) -> String {
         }
     }
     if !person.devices.is_empty() {
-        let head = ["DEVICE", "NAME", "FORMAT", "ADDED", "LAST LOGIN"];
         all += "\n";
-        all += &table(head, person.devices.iter().map(device_row).collect());
+        all += &table(DEVICE_HEAD, person.devices.iter().map(device_row).collect());
     }
     if !person.tunnels.is_empty() {
         let head = ["TUNNEL FROM", "DEVICE", "ADDRESSES", "SINCE"];
@@ -148,13 +184,21 @@ fn text(person: &Person) -> String {
     all
 }
 
-fn device_row(device: &Device) -> [String; 5] {
+const DEVICE_HEAD: [&str; 6] = ["DEVICE", "USER", "NAME", "FORMAT", "ADDED", "LAST LOGIN"];
+
+fn device_row(device: &Device) -> [String; 6] {
+    let never = if device.awaits_approval {
+        "awaits approval"
+    } else {
+        "never"
+    };
     [
         device.login.clone(),
+        device.user.clone(),
         device.label.clone(),
         device.format.clone(),
         moment(device.created_ms),
-        device.last_login_ms.map_or_else(|| "never".into(), moment),
+        device.last_login_ms.map_or_else(|| never.into(), moment),
     ]
 }
 

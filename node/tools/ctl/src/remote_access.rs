@@ -1,16 +1,13 @@
-//! `evergate ctl remote-access enable`: a connection for the built-in clients of phones and
-//! laptops, with its pool and its certificate.
+//! `evergate ctl remote-access`: a connection for the built-in clients of phones and laptops, with
+//! its pool and its certificate.
 
 use super::{
-    Client, CtlArgs, ca,
-    draft::Draft,
-    error::CtlError,
-    gateway_addresses::{GatewayAddresses, networks},
-    tables::either,
-    warned, with_remarks,
+    Client, CtlArgs, error::CtlError, error_message, refusal, resources::read, tables::either,
+    texts, timed, warned, warnings_of, with_remarks,
 };
-use evergate_config::PolicyTable;
-use evergate_proto::admin::{IssueCertificateRequest, change_users_ca_request::Change};
+use evergate_proto::admin::{
+    AcmeOrder, EnableRemoteAccessRequest, GatewayCertificate, GetRemoteAccessRequest, RemoteAccess,
+};
 use evergate_provision::{
     AuthorityError,
     authority::{Authority, KeyType, MAX_GATEWAY_DAYS, Terms},
@@ -21,18 +18,25 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
 };
-use toml::{Table, toml};
 
-/// The name of the connection, and of its pool, key and ACME certificate.
-const NAME: &str = "people";
+/// The fields of EnableRemoteAccess, and the arguments that give them.
+const ARGUMENTS: [(&str, &str); 5] = [
+    ("name", "--name"),
+    ("local_networks", "--local-net"),
+    ("pool", "--pool"),
+    ("dns", "--dns"),
+    ("domains", "--domain"),
+];
 
-/// The name of the users' CA in the policy.
-const AUTHORITY: &str = "users";
+pub(super) const BEING_ORDERED: &str =
+    "The certificate is being ordered; `evergate ctl certificates` shows when it is there.\n";
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RemoteAccessCommand {
     /// Add the connection "people", for users with a password, and get a certificate for it
     Enable(Box<EnableArgs>),
+    /// Show the connections of remote access, their networks, the groups and the portal
+    Show,
 }
 
 #[derive(Debug, clap::Args)]
@@ -43,9 +47,9 @@ pub(super) struct EnableArgs {
     /// The networks that users reach; by default those of the gateway's inner addresses
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     local_net: Vec<IpNet>,
-    /// The addresses that devices get
-    #[arg(long, value_name = "NETWORK", default_value = "10.99.0.0/22")]
-    pool: IpNet,
+    /// The addresses that devices get; by default 10.99.0.0/22
+    #[arg(long, value_name = "NETWORK")]
+    pool: Option<IpNet>,
     /// The DNS servers that devices use
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     dns: Vec<IpAddr>,
@@ -89,57 +93,91 @@ pub(super) struct EnableArgs {
     acme_ca: Option<PathBuf>,
 }
 
-/// Entries for the policy.
-type Entries = Vec<(PolicyTable, &'static str, Table)>;
-
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
-    RemoteAccessCommand::Enable(wanted): &RemoteAccessCommand,
+    command: &RemoteAccessCommand,
 ) -> Result<String, CtlError> {
-    let mut draft = Draft::read(client, arguments).await?;
-    // This comes first, so that no second CA is created on another host.
-    if draft.has(PolicyTable::Connections, NAME) || draft.has(PolicyTable::Authorities, AUTHORITY) {
-        return Err(CtlError::Refused(format!(
-            "remote access is enabled already, and nothing was changed: there is the connection {NAME:?} or the authority {AUTHORITY:?}. `ctl set` changes them"
-        )));
+    let present = client.get_remote_access(timed(arguments, GetRemoteAccessRequest {}));
+    let present = present
+        .await
+        .map_err(|status| error_message(arguments, &status))?
+        .into_inner();
+    match command {
+        RemoteAccessCommand::Enable(wanted) => enable(client, arguments, wanted, &present).await,
+        RemoteAccessCommand::Show => Ok(arguments.show(&present, text(&present))),
     }
-    let gateway = GatewayAddresses::of(client, arguments).await?;
-    let address = gateway.outer.first().map(|net| net.addr().to_string());
-    let name = wanted.name.clone().or(address).ok_or(CtlError::Usage(
-        "--name is needed, with the host name or address that devices connect to",
-    ))?;
-    let local = gateway.protected(&wanted.local_net)?;
-    let pool = networks(&[wanted.pool]);
-    let (mut connection, mut entries) = wanted
-        .authentication(client, arguments, &mut draft, &name)
-        .await?;
-    connection.extend(toml! {
-        pools = [NAME]
-        children = { net = { local_ts = (local.clone()) } }
-    });
-    let addrs = &pool[0][..];
-    let masquerade = wanted.masquerade;
-    let mut settings = toml! { addrs = addrs masquerade = masquerade };
-    if !wanted.dns.is_empty() {
-        let dns = Vec::from_iter(wanted.dns.iter().map(IpAddr::to_string));
-        settings.insert("dns".into(), dns.into());
+}
+
+fn text(present: &RemoteAccess) -> String {
+    if present.connections.is_empty() {
+        return "remote access is off; `evergate ctl remote-access enable` turns it on\n"
+            .to_owned();
     }
-    if !wanted.domain.is_empty() {
-        settings.insert("domains".into(), wanted.domain.clone().into());
-    }
-    entries.push((PolicyTable::Pools, NAME, settings));
-    entries.push((PolicyTable::Connections, NAME, connection));
-    for (table, name, settings) in entries {
-        draft.add(table, name, settings)?;
-    }
-    let warnings = draft.apply_harmless(client, arguments).await?;
+    let waiting = Some(present.devices_awaiting_approval).filter(|count| *count > 0);
+    let lines = [
+        ("connections", present.connections.join(", ")),
+        ("without rules", present.without_rules.join(", ")),
+        ("open to everybody", present.open_rules.join(", ")),
+        ("networks", present.networks.join(", ")),
+        ("groups", present.groups.join(", ")),
+        ("portal", present.portal_url.clone()),
+        (
+            "devices to approve",
+            waiting.iter().map(u64::to_string).collect(),
+        ),
+    ];
+    let given = lines.iter().filter(|(_, value)| !value.is_empty());
+    given
+        .map(|(name, value)| format!("{name:<20}{value}\n"))
+        .collect()
+}
+
+/// The order of a certificate, if the options ask for one.
+pub(super) fn acme_order(
+    is_wanted: bool,
+    directory: Option<&str>,
+    cacert: Option<&Path>,
+) -> Result<Option<AcmeOrder>, CtlError> {
+    let order = AcmeOrder {
+        directory: directory.unwrap_or_default().to_owned(),
+        cacert: cacert.map(read).transpose()?.unwrap_or_default(),
+    };
+    Ok(is_wanted.then_some(order))
+}
+
+async fn enable(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    wanted: &EnableArgs,
+    present: &RemoteAccess,
+) -> Result<String, CtlError> {
+    let request = EnableRemoteAccessRequest {
+        name: wanted.name.clone().unwrap_or_default(),
+        local_networks: texts(&wanted.local_net),
+        pool: wanted.pool.iter().map(IpNet::to_string).collect(),
+        dns: texts(&wanted.dns),
+        domains: wanted.domain.clone(),
+        masquerade: wanted.masquerade,
+        permit: wanted.permit.clone().unwrap_or_default(),
+        acme: acme_order(
+            wanted.acme,
+            wanted.acme_directory.as_deref(),
+            wanted.acme_ca.as_deref(),
+        )?,
+        certificate: wanted.certificate(present)?,
+    };
+    let done = client.enable_remote_access(timed(arguments, request)).await;
+    let done = done
+        .map_err(|status| refusal(arguments, &status, &ARGUMENTS))?
+        .into_inner();
+    let warnings = warnings_of(done.applied.as_ref());
     let mut remarks = warned(&warnings);
-    if !masquerade {
-        remarks += &gateway.route_advice(&pool);
+    if !done.advice.is_empty() {
+        remarks += &format!("{}\n", done.advice);
     }
     if wanted.acme {
-        remarks += "The certificate is being ordered; `evergate ctl certificates` shows when it is there.\n";
+        remarks += BEING_ORDERED;
     }
     if let Some(directory) = &wanted.ca_directory {
         remarks += &format!(
@@ -148,14 +186,15 @@ pub(super) async fn run(
         );
     }
     remarks += "`evergate ctl user add NAME` adds a user, and `evergate ctl profile` writes the profile for a device.\n";
-    let value = json!({
-        "connection": NAME, "name": name, "local_networks": local, "pool": addrs,
-        "warnings": warnings,
-    });
     let text = format!(
-        "Devices connect to {name} by IKEv2, with a user name and password, and reach {}.\n",
-        local.join(", ")
+        "Devices connect to {} by IKEv2, with a user name and password, and reach {}.\n",
+        done.name,
+        done.local_networks.join(", ")
     );
+    let value = json!({
+        "connection": done.connection, "name": done.name, "local_networks": done.local_networks,
+        "pool": done.pool, "warnings": warnings,
+    });
     Ok(either(
         arguments.json,
         &value,
@@ -164,67 +203,32 @@ pub(super) async fn run(
 }
 
 impl EnableArgs {
-    /// The connection's `local` and `remote`, and the entries that they need.
-    async fn authentication(
-        &self,
-        client: &mut Client,
-        arguments: &CtlArgs,
-        draft: &mut Draft,
-        name: &str,
-    ) -> Result<(Table, Entries), CtlError> {
-        let text = |path: &Path| path.display().to_string();
-        let mut connection = toml! { remote = { auth = "eap-mschapv2" } };
-        if self.acme {
-            let mut acme = toml! { names = [name] accept_terms = true };
-            let optional = [
-                ("directory", self.acme_directory.clone()),
-                ("cacert", self.acme_ca.as_deref().map(text)),
-            ];
-            acme.extend(
-                optional
-                    .into_iter()
-                    .filter_map(|(key, value)| Some((key.to_owned(), value?.into()))),
-            );
-            connection.extend(toml! { local = { acme = NAME } });
-            return Ok((connection, vec![(PolicyTable::Acme, NAME, acme)]));
-        }
-        let mut entries = Entries::new();
-        let mut trust = |authority: Table| {
-            let cacerts = vec![authority["cacert"].clone()];
-            connection = toml! { remote = { auth = "eap-dynamic", cacerts = cacerts } };
-            entries.push((PolicyTable::Authorities, AUTHORITY, authority));
-        };
-        let given = self.gateway_cert.clone().zip(self.gateway_key.clone());
-        let [certificate, key] = match (given, &self.ca_directory) {
-            (Some(given), _) => given.into(),
-            (None, Some(directory)) => {
-                let [cacert, crl] = ["ca.pem", "crl.pem"].map(|file| text(&directory.join(file)));
-                trust(toml! { cacert = cacert crl = crl });
-                self.issue(directory, name)?
+    /// The certificate from this host's files, if the options name any.
+    fn certificate(&self, present: &RemoteAccess) -> Result<Option<GatewayCertificate>, CtlError> {
+        let mut given = GatewayCertificate::default();
+        let [chain, key] = match (&self.gateway_cert, &self.gateway_key, &self.ca_directory) {
+            (Some(chain), Some(key), _) => [chain.clone(), key.clone()],
+            // The member will refuse, so no second CA must be created on this host.
+            (.., Some(_)) if present.enabled => return Ok(Some(given)),
+            (.., Some(directory)) => {
+                let name = self.name.as_ref().unwrap_or(&present.address);
+                if name.is_empty() {
+                    return Err(CtlError::Usage(
+                        "--name is needed, with the host name or address that devices connect to",
+                    ));
+                }
+                let issued = self.issue(directory, name)?;
+                given.users_ca = read(&directory.join("ca.pem"))?;
+                given.crl = read(&directory.join("crl.pem"))?;
+                issued
             }
-            (None, None) => {
-                let domain = self.permit.as_deref().unwrap_or(name).to_owned();
-                ca::change(client, arguments, Change::Create(domain)).await?;
-                let terms = IssueCertificateRequest {
-                    name: name.to_owned(),
-                    gateway: true,
-                    ..IssueCertificateRequest::default()
-                };
-                let (key, issued) = ca::certified_key(client, arguments, terms).await?;
-                let cacert = text(&draft.attach(&issued.authority)?);
-                let crl = text(&draft.attach(&issued.crl)?);
-                trust(toml! { cacert = cacert crl = crl });
-                [
-                    draft.attach(&issued.certificate)?,
-                    draft.attach(key.pkcs8())?,
-                ]
-            }
+            _ => return Ok(None),
         };
-        let certificate = text(&certificate);
-        let key = text(&key);
-        connection.extend(toml! { local = { auth = "pubkey", id = name, certs = [certificate] } });
-        entries.push((PolicyTable::Secrets, NAME, toml! { file = key }));
-        Ok((connection, entries))
+        Ok(Some(GatewayCertificate {
+            chain: read(&chain)?,
+            key: read(&key)?,
+            ..given
+        }))
     }
 
     /// Issues the gateway's certificate from the CA of a directory, and returns its file and its

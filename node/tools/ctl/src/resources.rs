@@ -254,7 +254,7 @@ fn parse(text: &str, source: &str) -> Result<Table, CtlError> {
 }
 
 /// Reads a file, or standard input for `-`.
-fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
     let mut bytes = Vec::new();
     let done = match path == Path::new("-") {
         true => io::stdin().take(MAX_READ).read_to_end(&mut bytes),
@@ -279,7 +279,7 @@ fn read_settings(path: &Path) -> Result<Table, CtlError> {
 }
 
 /// Settings for a request, with the files that they name. Relative paths start from `directory`.
-fn with_files(
+pub(super) fn with_files(
     kind: PolicyTable,
     settings: Table,
     directory: &Path,

@@ -4,26 +4,28 @@
 use super::{
     Client, CtlArgs,
     config::{ChangeArgs, edited},
-    draft::without_place,
     error::CtlError,
-    error_message,
-    gateway_addresses::networks,
-    losses,
+    error_message, losses, refusal,
     tables::either,
-    timed, warned, with_remarks,
+    texts, timed, warned, warnings_of, with_remarks,
 };
 use crate::{output::is_stdout, password};
 use evergate_files::Readers;
 use evergate_proto::admin::{
     AddSiteRequest, GetPeerSettingsRequest, ListVendorsRequest, RemoveSiteRequest,
+    UpdateSiteRequest,
 };
 use evergate_provision::site_key::{random_key, with_key};
 use ipnet::IpNet;
 use serde_json::json;
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 use tonic::{Code, Status};
+use zeroize::Zeroizing;
 
-/// The fields of AddSite, and the arguments that give them.
+/// The fields of AddSite and UpdateSite, and the arguments that give them.
 const ARGUMENTS: [(&str, &str); 8] = [
     ("name", "NAME"),
     ("peer", "--peer"),
@@ -39,6 +41,8 @@ const ARGUMENTS: [(&str, &str); 8] = [
 pub(super) enum SiteCommand {
     /// Add a tunnel with a pre-shared key, and print the other end's settings
     Add(Box<AddArgs>),
+    /// Change a tunnel's peer, networks or pre-shared key
+    Set(Box<SetArgs>),
     /// Remove a tunnel's connection and its pre-shared key
     Remove {
         /// The name of the connection and of its secret
@@ -94,6 +98,30 @@ pub(super) struct AddArgs {
     dry_run: bool,
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct SetArgs {
+    /// The name of the connection
+    name: String,
+    /// The other gateway's address or host name, or "" if it has no fixed one. An identity that
+    /// was the address changes with it
+    #[arg(long, value_name = "ADDRESS")]
+    peer: Option<String>,
+    /// All networks behind the other gateway
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    remote_net: Vec<IpNet>,
+    /// All networks on this side
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    local_net: Vec<IpNet>,
+    /// The other gateway's identity, or "" for its address
+    #[arg(long, value_name = "IDENTITY")]
+    peer_id: Option<String>,
+    /// File with a new pre-shared key, or -
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    terms: ChangeArgs,
+}
+
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
@@ -102,6 +130,7 @@ pub(super) async fn run(
     let failed = |status: Status| error_message(arguments, &status);
     match command {
         SiteCommand::Add(wanted) => add(client, arguments, wanted).await,
+        SiteCommand::Set(wanted) => set(client, arguments, wanted).await,
         SiteCommand::Remove { name, dry_run } => {
             let terms = terms(*dry_run);
             let request = RemoveSiteRequest {
@@ -145,22 +174,34 @@ fn terms(dry_run: bool) -> ChangeArgs {
     }
 }
 
-/// The error of AddSite, with arguments in place of fields.
-fn refusal(arguments: &CtlArgs, status: &Status) -> CtlError {
-    if status.code() != Code::InvalidArgument {
-        return error_message(arguments, status);
+async fn set(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    wanted: &SetArgs,
+) -> Result<String, CtlError> {
+    let secret = wanted.secret_file.as_deref().map(read_key).transpose()?;
+    let request = UpdateSiteRequest {
+        name: wanted.name.clone(),
+        peer: wanted.peer.clone(),
+        peer_id: wanted.peer_id.clone(),
+        remote_networks: texts(&wanted.remote_net),
+        local_networks: texts(&wanted.local_net),
+        secret: secret
+            .map(|key| key.as_str().to_owned())
+            .unwrap_or_default(),
+        options: Some(wanted.terms.options()),
+    };
+    let done = client.update_site(timed(arguments, request)).await;
+    let done = done.map_err(|status| refusal(arguments, &status, &ARGUMENTS))?;
+    Ok(edited(arguments, done.get_ref(), &wanted.terms))
+}
+
+fn read_key(file: &Path) -> Result<Zeroizing<String>, CtlError> {
+    let key = password::obtain(Some(file));
+    match key.map_err(|error| CtlError::file("read", file.display(), error))? {
+        key if key.is_empty() => Err(CtlError::Usage("the file of --secret-file is empty")),
+        key => Ok(key),
     }
-    let lines = status.message().lines().map(|line| {
-        let renamed = ARGUMENTS.iter().find_map(|(field, argument)| {
-            let problem = line.strip_prefix(*field)?.strip_prefix(": ")?;
-            Some(format!("{argument}: {problem}"))
-        });
-        renamed.unwrap_or_else(|| line.to_owned())
-    });
-    CtlError::Refused(format!(
-        "nothing was changed\n{}",
-        Vec::from_iter(lines).join("\n")
-    ))
 }
 
 async fn add(
@@ -170,18 +211,14 @@ async fn add(
 ) -> Result<String, CtlError> {
     // The key is made here, so that it is not lost with an answer that does not arrive.
     let key = match &wanted.secret_file {
-        Some(file) => password::obtain(Some(file))
-            .map_err(|error| CtlError::file("read", file.display(), error))?,
+        Some(file) => read_key(file)?,
         None => random_key()?,
     };
-    if key.is_empty() {
-        return Err(CtlError::Usage("the file of --secret-file is empty"));
-    }
     let request = |terms: &ChangeArgs| AddSiteRequest {
         name: wanted.name.clone(),
         peer: wanted.peer.clone().unwrap_or_default(),
-        remote_networks: networks(&wanted.remote_net),
-        local_networks: networks(&wanted.local_net),
+        remote_networks: texts(&wanted.remote_net),
+        local_networks: texts(&wanted.local_net),
         address: wanted.address.map(|a| a.to_string()).unwrap_or_default(),
         peer_id: wanted.peer_id.clone().unwrap_or_default(),
         secret: key.as_str().to_owned(),
@@ -191,7 +228,7 @@ async fn add(
     let dry = terms(true);
     let planned = client.add_site(timed(arguments, request(&dry))).await;
     let planned = planned
-        .map_err(|status| refusal(arguments, &status))?
+        .map_err(|status| refusal(arguments, &status, &ARGUMENTS))?
         .into_inner();
     let trial = planned.applied.unwrap_or_default();
     if wanted.dry_run {
@@ -219,7 +256,7 @@ async fn add(
             if let Some(file) = file.filter(|_| refusals.contains(&status.code())) {
                 drop(std::fs::remove_file(file));
             }
-            refusal(arguments, &status)
+            refusal(arguments, &status, &ARGUMENTS)
         })?
         .into_inner();
     let settings = site.peer_settings.unwrap_or_default();
@@ -239,7 +276,7 @@ async fn add(
         )));
     }
     let done = site.applied.unwrap_or_default();
-    warnings.extend(done.warnings.iter().map(|line| without_place(line)));
+    warnings.extend(warnings_of(Some(&done)));
     let mut remarks = format!(
         "{}{}Added {:?}; `evergate ctl connections` shows its state. {}\n",
         warned(&warnings),

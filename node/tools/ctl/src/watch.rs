@@ -7,6 +7,7 @@ use super::{
     config::ConfigCommand,
     error::CtlError,
     inventory::InventoryCommand,
+    people::PersonCommand,
 };
 use crossterm::{
     cursor::MoveTo,
@@ -53,6 +54,9 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Console(super::console::ConsoleCommand::Sessions)
             | CtlCommand::Upgrade { finalize: false }
             | CtlCommand::User(super::users::UserCommand::List { .. })
+            | CtlCommand::User(super::users::UserCommand::Person(
+                PersonCommand::Devices { .. }
+            ))
             | CtlCommand::Config(ConfigCommand::History | ConfigCommand::Show { .. })
             | CtlCommand::Resource(super::resources::ResourceCommand::Get { .. })
             | CtlCommand::AccessRules(_)

@@ -46,20 +46,6 @@ impl Home<'_> {
         }
     }
 
-    /// A traffic selector such as `10.0.0.1/32[tcp/443]`, as `10.0.0.1, TCP port 443`.
-    fn in_words(&self, selector: &str) -> String {
-        let (network, service) = selector
-            .trim_end_matches(']')
-            .split_once('[')
-            .unwrap_or((selector, ""));
-        let hosts = network.trim_end_matches(if network.contains(':') { "/128" } else { "/32" });
-        match service.to_uppercase().split_once('/') {
-            Some((protocol @ ("TCP" | "UDP"), port)) => format!("{hosts}, {protocol} port {port}"),
-            _ if service.is_empty() => hosts.to_owned(),
-            _ => format!("{hosts}, {service}"),
-        }
-    }
-
     fn newest(&self) -> u64 {
         newest_device(self.person)
     }

@@ -52,6 +52,7 @@ pub(crate) struct Details {
     pub(crate) remote_id: String,
     /// Whether the CA's certificate is a file of its own.
     pub(crate) has_authority: bool,
+    pub(crate) awaits_approval: bool,
 }
 
 /// The file with the CA's certificate, for Android's own client.
@@ -125,8 +126,10 @@ fn page(
     site: &Site,
     credential: &DeviceCredential,
     format: Format,
-    made: Result<Profile, Failure>,
+    settings: Result<ProfileSettings, Failure>,
 ) -> Page {
+    let awaits_approval = settings.as_ref().is_ok_and(|own| own.awaits_approval);
+    let made = settings.and_then(|settings| profile(settings, credential, format));
     let (details, problem) = match made {
         Ok(made) => {
             let details = Details {
@@ -135,6 +138,7 @@ fn page(
                 connection: made.name,
                 server: made.server,
                 remote_id: made.remote_id,
+                awaits_approval,
             };
             (Some(details), String::new())
         }
@@ -158,9 +162,7 @@ pub(crate) async fn added(
     credential: &DeviceCredential,
     format: Format,
 ) -> Page {
-    let settings = settings(visit, credential).await;
-    let made = settings.and_then(|settings| profile(settings, credential, format));
-    page(site, credential, format, made)
+    page(site, credential, format, settings(visit, credential).await)
 }
 
 /// The credential of a form with its settings, and the form's format or else the device's.
@@ -183,12 +185,7 @@ async fn requested(
 pub(crate) async fn instructions(Submitted(visit, form): Submitted) -> Page {
     let (credential, settings, format) = requested(&visit, &form).await?;
     let site = visit.site().await?;
-    page(
-        &site,
-        &credential,
-        format,
-        profile(settings, &credential, format),
-    )
+    page(&site, &credential, format, Ok(settings))
 }
 
 pub(crate) async fn download(Submitted(visit, form): Submitted) -> Page {

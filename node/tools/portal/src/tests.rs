@@ -108,6 +108,8 @@ fn the_start_page_escapes_every_value() {
         format: evil(),
         created_ms: 7,
         last_login_ms: Some(u64::MAX),
+        user: evil(),
+        awaits_approval: true,
     };
     let tunnel = PersonTunnel {
         device: evil(),
@@ -150,6 +152,7 @@ fn every_kind_has_instructions_that_escape_every_value() {
             server: evil(),
             remote_id: evil(),
             has_authority: true,
+            awaits_approval: true,
         };
         let mut page = Instructions {
             site: &site(),

@@ -66,6 +66,13 @@ const AT_PROVIDER: [&str; 2] = [
 /// The call that is served on the console socket only.
 pub(super) const WATCH_CERTIFICATE: &str = "/evergate.admin.v1.Admin/WatchConsoleCertificate";
 
+/// The calls that the console socket refuses whatever the role, because their responses give access
+/// to the cluster's keys.
+pub(super) const WITHHELD: [&str; 2] = [
+    "/evergate.admin.v1.Admin/AddMember",
+    "/evergate.admin.v1.Admin/Backup",
+];
+
 /// Whether a call needs no role on the console socket.
 pub(super) fn is_anonymous(path: &str) -> bool {
     [SIGN_IN, LIST_PROVIDERS, WATCH_CERTIFICATE].contains(&path) || AT_PROVIDER.contains(&path)

@@ -203,6 +203,11 @@ fn denial(call: &Call, path: &str, is_console: bool) -> Option<AdminError> {
         let elsewhere = format!("{method} is served on the console socket only");
         return (!is_console).then_some(AdminError::Denied(elsewhere));
     }
+    if is_console && console::WITHHELD.contains(&path) {
+        return Some(AdminError::Denied(format!(
+            "no join token or backup passes through the console: use `evergate ctl` for {method}"
+        )));
+    }
     let needed = roles::needed_for(path);
     (*role < needed).then(|| {
         AdminError::Denied(format!(
@@ -308,8 +313,22 @@ mod tests {
         for role in ApiRole::ALL {
             assert!(denial(&call(role), console::WATCH_CERTIFICATE, false).is_some());
             assert!(denial(&call(role), console::WATCH_CERTIFICATE, true).is_none());
-            let denied = denial(&call(role), "/evergate.admin.v1.Admin/Backup", true);
+            let denied = denial(&call(role), "/evergate.admin.v1.Admin/Capture", true);
             assert_eq!(denied.is_none(), role == ApiRole::Administrator);
+        }
+    }
+
+    #[test]
+    fn no_join_token_or_backup_passes_the_console_socket() {
+        let call = Call {
+            caller: Caller::named("somebody".into(), ApiRole::Administrator),
+            from: None,
+            request_id: String::new(),
+            method: String::new(),
+        };
+        for method in ["AddMember", "Backup"] {
+            let path = format!("/evergate.admin.v1.Admin/{method}");
+            assert!(denial(&call, &path, true).is_some() && denial(&call, &path, false).is_none());
         }
     }
 

@@ -16,6 +16,7 @@ const READING: &[&str] = &[
     "GetHistory",
     "GetPeerSettings",
     "GetPerson",
+    "GetRemoteAccess",
     "GetResource",
     "GetSchema",
     "GetStatus",
@@ -28,6 +29,7 @@ const READING: &[&str] = &[
     "ListBlocked",
     "ListCertificates",
     "ListConnections",
+    "ListDevices",
     "ListGateways",
     "ListKeys",
     "ListLeases",
@@ -111,6 +113,7 @@ mod tests {
         );
         for path in [
             "/evergate.admin.v1.Admin/Capture",
+            "/evergate.admin.v1.Admin/ApproveDevice",
             "/evergate.admin.v1.Admin/ApplyConfig",
             "/evergate.admin.v1.Admin/CreateSignInCode",
             "/evergate.admin.v1.Admin/InviteUser",

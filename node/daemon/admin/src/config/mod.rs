@@ -1,8 +1,10 @@
 //! Changes of the policy, and its history. A call that has nothing to change creates no version and
 //! no audit entry, so a controller may apply the same document over and over.
 
+mod portal;
+pub(crate) mod remote_access;
 pub(crate) mod resources;
-mod sites;
+pub(crate) mod sites;
 pub(crate) mod trial;
 
 use crate::{

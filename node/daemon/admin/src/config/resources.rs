@@ -116,7 +116,7 @@ pub(crate) async fn get(
 }
 
 /// Parses the settings of a request. The errors show no value, since any may be a secret.
-fn parse(settings: Option<Settings>) -> Result<Option<toml::Table>, AdminError> {
+pub(super) fn parse(settings: Option<Settings>) -> Result<Option<toml::Table>, AdminError> {
     let parsed = settings.and_then(|s| s.text).map(|text| match text {
         Text::Toml(text) => text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start));

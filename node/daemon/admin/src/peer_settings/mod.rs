@@ -11,7 +11,7 @@ mod suite;
 mod tunnel;
 
 pub(crate) use suite::HYBRID_PROPOSAL;
-pub(crate) use tunnel::Tunnel;
+pub(crate) use tunnel::{Tunnel, whole_networks};
 
 use evergate_api::AdminError;
 use evergate_proto::admin::{self, PeerSettings};

@@ -48,7 +48,7 @@ fn single(networks: &[IpNet]) -> Option<IpAddr> {
     host.map(IpNet::addr)
 }
 
-fn whole_networks(selectors: &[SelectorTemplate]) -> Result<Vec<IpNet>, String> {
+pub(crate) fn whole_networks(selectors: &[SelectorTemplate]) -> Result<Vec<IpNet>, String> {
     let mut all = Vec::new();
     for selector in selectors {
         match selector {

@@ -28,16 +28,25 @@ pub(crate) async fn answer(
     };
     match question {
         EapQuestion::Password(check) => {
-            let (device, user) = service.parts.log.read(|state| {
+            let (device, user, awaits_approval) = service.parts.log.read(|state| {
                 let device = state.enrolled_device(&check.user);
                 let name = device.map_or(&check.user, |device| &device.owner);
-                (device.cloned(), state.user(name).cloned())
+                (
+                    device.cloned(),
+                    state.user(name).cloned(),
+                    state.awaits_approval(&check.user),
+                )
             });
             let answer = match device {
                 Some(device) => check.run_for_device(&device.nt_hash, &device.owner, user.as_ref()),
                 None => check.run(user.as_ref()),
             };
             let is_right = !matches!(answer, EapAnswer::Failed(_));
+            // The right password is no guess, so a waiting device is not throttled.
+            let answer = match is_right && awaits_approval {
+                true => EapAnswer::Failed(LoginFailure::NotApproved),
+                false => answer,
+            };
             disclose(&service, attempt(&check.user), is_right, answer).await
         }
         EapQuestion::User(names) => service

@@ -186,10 +186,10 @@ impl PortalApi {
             let is_admitted =
                 state.may_sign_in(&device.owner, now) && !state.is_shut_out(&device.owner, now);
             let is_valid = device.nt_hash == hash && is_admitted;
-            is_valid.then(|| device.clone())
+            is_valid.then(|| (device.clone(), state.awaits_approval(&credential.login)))
         });
         let unknown = || AdminError::Denied("this device is unknown, or was removed".into());
-        let device = found.await.ok_or_else(unknown)?;
+        let (device, awaits_approval) = found.await.ok_or_else(unknown)?;
         let _slot = self.with_link.take()?;
         let client =
             client_settings::for_device(&self.node, &device.owner, &settings.connection).await?;
@@ -209,6 +209,7 @@ impl PortalApi {
             connect: connect.to_owned(),
             trusted_ssids: settings.profile.trusted_ssids,
             trusted_domains: settings.profile.trusted_domains,
+            awaits_approval,
         })
     }
 }

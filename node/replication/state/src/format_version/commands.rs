@@ -122,6 +122,7 @@ fn of_people(change: &PeopleCommand) -> FormatVersion {
         | PeopleCommand::Link { .. }
         | PeopleCommand::AddDevice { .. }
         | PeopleCommand::RemoveDevice { .. }
+        | PeopleCommand::ApproveDevice { .. }
         | PeopleCommand::CountWrongCode => FormatVersion::SECOND,
     }
 }

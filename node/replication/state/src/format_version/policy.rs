@@ -187,7 +187,10 @@ structs! {
     AccessRule[name] { audience = "" to from except expires before_sign_in };
     Quota[name] { audience = "" rate monthly_volume shared };
     Audience { users groups everybody sources };
-    Portal { url title connection gateway_address sign_in_lifetime sign_in_grace max_devices profile = "" };
+    Portal {
+        url title connection gateway_address sign_in_lifetime sign_in_grace max_devices
+        approve_devices profile = ""
+    };
     ProfileSettings { connect trusted_ssids trusted_domains };
     OidcProvider[name] {
         issuer client_id client_secret authorities scopes name_claim groups_claim max_age

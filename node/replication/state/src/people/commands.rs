@@ -93,6 +93,8 @@ pub enum PeopleCommand {
     },
     /// Counts a wrong one-time code that came with the right password.
     CountWrongCode,
+    /// Lets the device with this login name log in.
+    ApproveDevice(String),
 }
 
 /// The reason why a change of an account is refused. The text is meant for the person.
@@ -204,9 +206,16 @@ impl State {
                 account.devices.retain(|other| other != login);
                 account.sessions.retain(|s| Some(s.digest) == *keep);
                 account.link = None;
-                self.body.people.devices.remove(login);
+                self.body.people.remove_device(login);
                 self.body.people.changes += 1;
                 self.body.user_changes += 1;
+            }
+            PeopleCommand::ApproveDevice(login) => {
+                require(
+                    account.devices.contains(login),
+                    SignInRefusal::UnknownDevice,
+                )?;
+                self.body.people.unapproved.remove(login);
             }
             PeopleCommand::CountWrongCode => {
                 if account.codes_wait(now).is_zero() {
@@ -356,6 +365,10 @@ impl State {
         };
         self.body.people.devices.insert(login.clone(), device);
         account.devices.push(login.clone());
+        let portal = self.policy().access.portal.as_ref();
+        if portal.is_some_and(|portal| portal.approve_devices) {
+            self.body.people.unapproved.insert(login.clone(), ());
+        }
         Ok(())
     }
 

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::Bound::{Excluded, Unbounded},
     time::Duration,
 };
 
@@ -160,6 +161,9 @@ pub struct Account {
 pub(crate) struct People {
     accounts: ChunkedMap<String, Account>,
     pub(crate) devices: ChunkedMap<String, EnrolledDevice>,
+    /// The login names of the devices that await approval. They go on waiting if the policy stops
+    /// asking for approval.
+    unapproved: ChunkedMap<String, ()>,
     /// The user of each subject. A removed user's subject stays for as long as the name is barred,
     /// or else the person could return under another e-mail address.
     subjects: ChunkedMap<Subject, String>,
@@ -221,9 +225,14 @@ impl People {
             return;
         };
         for login in &account.devices {
-            self.devices.remove(login);
+            self.remove_device(login);
         }
         self.changes += 1;
+    }
+
+    fn remove_device(&mut self, login: &str) {
+        self.devices.remove(login);
+        self.unapproved.remove(login);
     }
 
     /// Lets a user's one-time codes be checked again at once.
@@ -294,7 +303,6 @@ impl State {
 
     /// The accounts after a name, or all, in the order of their names.
     pub fn accounts_after(&self, user: Option<&str>) -> impl Iterator<Item = (&String, &Account)> {
-        use std::ops::Bound::{Excluded, Unbounded};
         let range = (user.map_or(Unbounded, Excluded), Unbounded);
         self.body.people.accounts.range::<str, _>(range)
     }
@@ -352,6 +360,7 @@ impl State {
             };
         }
         people.devices = ChunkedMap::default();
+        people.unapproved = ChunkedMap::default();
         self.body.user_changes += 1;
         crate::Outcome::Applied
     }
@@ -374,6 +383,25 @@ impl State {
     /// The device with this login name.
     pub fn enrolled_device(&self, login: &str) -> Option<&EnrolledDevice> {
         self.body.people.devices.get(login)
+    }
+
+    /// The devices after a login name, or all, in the order of their login names.
+    pub fn devices_after(
+        &self,
+        login: Option<&str>,
+    ) -> impl Iterator<Item = (&String, &EnrolledDevice)> {
+        let range = (login.map_or(Unbounded, Excluded), Unbounded);
+        self.body.people.devices.range::<str, _>(range)
+    }
+
+    /// Whether the device with this login name cannot log in before it is approved.
+    pub fn awaits_approval(&self, login: &str) -> bool {
+        self.body.people.unapproved.contains_key(login)
+    }
+
+    /// The number of such devices.
+    pub fn unapproved_devices(&self) -> usize {
+        self.body.people.unapproved.len()
     }
 
     /// The name of the user who has the device with this login name.

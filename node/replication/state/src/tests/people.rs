@@ -157,6 +157,7 @@ fn invited() -> State {
         sign_in_lifetime: Duration::from_millis(FRESH),
         sign_in_grace: Duration::from_millis(GRACE),
         max_devices: 2,
+        approve_devices: false,
         profile: ProfileSettings::default(),
     });
     let command = Command::SetPolicy {
@@ -307,6 +308,41 @@ fn a_link_adds_one_device_and_only_in_time() {
     assert_eq!(alice(state, 0, add(SESSION, "a")), Err(NameTaken));
     assert_eq!(alice(state, 0, add(SESSION, "b")), Ok(()));
     assert_eq!(alice(state, 0, add(SESSION, "c")), Err(TooManyDevices));
+}
+
+#[test]
+fn only_a_device_that_is_added_under_the_setting_awaits_approval() {
+    let ask_for_approval = |state: &mut State, wanted: bool| {
+        let mut policy = Policy::clone(state.policy());
+        policy.access.portal.as_mut().unwrap().approve_devices = wanted;
+        let command = Command::SetPolicy {
+            author: String::new(),
+            expected: state.policy_version(),
+            policy: Arc::new(policy),
+        };
+        apply(state, command);
+    };
+    let approve = |login: &str| PeopleCommand::ApproveDevice(login.into());
+    let state = &mut signed_in();
+    alice(state, 0, add(SESSION, "a")).unwrap();
+    ask_for_approval(state, true);
+    alice(state, 0, add(SESSION, "b")).unwrap();
+    ask_for_approval(state, false);
+    assert!(!state.awaits_approval("a") && state.awaits_approval("b"));
+    assert!(state.next_generation().awaits_approval("b"));
+    assert_eq!(alice(state, 0, approve("c")), Err(UnknownDevice));
+
+    let ends: [fn(&mut State); 4] = [
+        |state| alice(state, 0, PeopleCommand::ApproveDevice("b".into())).unwrap(),
+        |state| alice(state, 0, remove("b", None)).unwrap(),
+        |state| set_user(state, "alice", None),
+        |state| drop(apply(state, Command::ResetAccounts)),
+    ];
+    for end in ends {
+        let mut after = state.clone();
+        end(&mut after);
+        assert_eq!(after.unapproved_devices(), 0);
+    }
 }
 
 #[test]

@@ -50,6 +50,9 @@ table! {
         #[default(5)]
         #[range(numbers(1..=100))]
         max_devices: u16,
+        /// A new device cannot log in before an administrator has
+        /// [approved](../how-to/portal.md#approving-devices) it.
+        approve_devices: bool,
         /// When a device connects: when the person switches the VPN on, when a name in one of the
         /// pools' domains is looked up, or whenever the device has a network.
         #[default(ConnectMode::default())]
@@ -118,6 +121,7 @@ impl Validator<'_> {
             sign_in_lifetime: table.sign_in_lifetime.value,
             sign_in_grace: table.sign_in_grace,
             max_devices: table.max_devices,
+            approve_devices: table.approve_devices,
             profile: ProfileSettings {
                 connect: table.connect,
                 trusted_ssids: strings(table.trusted_ssids),
@@ -176,6 +180,7 @@ impl Exporter<'_> {
             sign_in_lifetime,
             sign_in_grace,
             max_devices,
+            approve_devices,
             profile:
                 ProfileSettings {
                     connect,
@@ -191,6 +196,7 @@ impl Exporter<'_> {
             sign_in_lifetime: Tracked::set(sign_in_lifetime),
             sign_in_grace,
             max_devices,
+            approve_devices,
             connect,
             trusted_ssids: typed(trusted_ssids, Ssid),
             trusted_domains: typed(trusted_domains, Domain),

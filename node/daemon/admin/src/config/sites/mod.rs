@@ -1,8 +1,11 @@
 //! Sites: a connection with its pre-shared key, and for a cloud its interface, all of one name.
 
-mod site;
+mod existing;
+pub(super) mod site;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use existing::{describe, uncarried};
 
 use super::{DocumentError, PolicyCall};
 use evergate_api::{AdminError, blocking};
@@ -14,6 +17,7 @@ use evergate_gateway::clock::calendar;
 use evergate_ike::policy::{Connection, Policy};
 use evergate_proto::admin::{
     AddSiteRequest, AddSiteResponse, ApplyConfigResponse, ChangeOptions, RemoveSiteRequest,
+    UpdateSiteRequest,
 };
 use evergate_provision::site_key;
 use site::Site;
@@ -27,11 +31,21 @@ impl PolicyCall<'_> {
     ) -> Result<AddSiteResponse, DocumentError> {
         let given = request.options.unwrap_or_default();
         let plan = move |present: &Policy| added(present, &request);
-        let (applied, response) = self.change_site(given, plan).await?;
+        let (applied, response) = self.change_whole(given, plan).await?;
         Ok(AddSiteResponse {
             applied: Some(applied),
             ..response
         })
+    }
+
+    /// Changes a site.
+    pub(crate) async fn update_site(
+        &self,
+        request: UpdateSiteRequest,
+    ) -> Result<ApplyConfigResponse, DocumentError> {
+        let given = request.options.unwrap_or_default();
+        let plan = move |present: &Policy| Ok((existing::updated(present, &request)?, ()));
+        Ok(self.change_whole(given, plan).await?.0)
     }
 
     /// Removes a site.
@@ -42,12 +56,12 @@ impl PolicyCall<'_> {
         let given = request.options.unwrap_or_default();
         let plan =
             move |present: &Policy| removed(present, &request.name).map(|edited| (edited, ()));
-        Ok(self.change_site(given, plan).await?.0)
+        Ok(self.change_whole(given, plan).await?.0)
     }
 
     /// Applies the policy that `plan` makes of the present one, unless the caller expects another
     /// version.
-    async fn change_site<T: Send + 'static>(
+    pub(super) async fn change_whole<T: Send + 'static>(
         &self,
         given: ChangeOptions,
         plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
@@ -66,7 +80,7 @@ impl PolicyCall<'_> {
     }
 }
 
-fn entry(table: PolicyTable, name: &str, edit: Edit) -> EntryEdit {
+pub(super) fn entry(table: PolicyTable, name: &str, edit: Edit) -> EntryEdit {
     EntryEdit {
         table,
         name: name.to_owned(),

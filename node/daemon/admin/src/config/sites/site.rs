@@ -32,10 +32,10 @@ evergate_catalog::limits! {
 
 /// The wrong fields of a request, each with its first problem.
 #[derive(Default)]
-struct Violations(Vec<FieldError>);
+pub(crate) struct Violations(pub(crate) Vec<FieldError>);
 
 impl Violations {
-    fn check<T>(&mut self, field: &str, result: Result<T, String>) -> Option<T> {
+    pub(crate) fn check<T>(&mut self, field: &str, result: Result<T, String>) -> Option<T> {
         if let Err(message) = &result
             && !self.0.iter().any(|earlier| earlier.key == field)
         {
@@ -45,7 +45,7 @@ impl Violations {
     }
 }
 
-fn violation(field: &str, message: String) -> FieldError {
+pub(crate) fn violation(field: &str, message: String) -> FieldError {
     FieldError {
         key: field.to_owned(),
         message,
@@ -84,12 +84,13 @@ impl Site {
             );
             wrong.check::<()>("name", Err(why));
         }
-        wrong.check(id_field, check_identity(policy, peer_id, address));
+        wrong.check(id_field, check_identity(policy, name, peer_id, address));
         let local = wrong.check(
             "local_networks",
             local_networks(policy, &request.local_networks),
         );
-        let remote = networks(&request.remote_networks).and_then(|all| unclaimed(policy, all));
+        let remote =
+            networks(&request.remote_networks).and_then(|all| unclaimed(policy, name, all));
         let remote = wrong.check("remote_networks", remote);
         for (field, all) in [
             ("local_networks", &request.local_networks),
@@ -137,14 +138,12 @@ impl Site {
         let mut edited =
             own.apply_with(&others, present, calendar())
                 .map_err(|error| match error {
-                    EditError::Invalid(all) => all.into_iter().map(|one| self.blame(one)).collect(),
+                    EditError::Invalid(all) => {
+                        all.into_iter().map(|one| blame(&self.name, one)).collect()
+                    }
                     other => vec![violation("name", other.to_string())],
                 })?;
-        if key.len() < SHORT_SECRET {
-            let warning =
-                format!("the key has fewer than {SHORT_SECRET} characters, and can be guessed");
-            edited.warnings.push(warning);
-        }
+        edited.warnings.extend(weakness(key));
         let connection = edited.policy.connection(&self.name);
         let settings = connection
             .ok_or_else(|| "the connection was not added".to_owned())
@@ -153,18 +152,10 @@ impl Site {
                 tunnel.routed.clone_from(&self.local);
                 self.vendor.settings(&tunnel)
             });
-        let via = present
-            .gateways
-            .first()
-            .and_then(|gateway| gateway.inner.first());
-        let via = via.map_or("the gateway".into(), |net| net.addr().to_string());
         let remote_networks = texts(&self.remote);
         let response = AddSiteResponse {
             peer_settings: Some(settings.map_err(|why| vec![violation("vendor", why)])?),
-            advice: format!(
-                "Hosts on this side need a route to {} via {via}.",
-                remote_networks.join(", ")
-            ),
+            advice: route_advice(present, &remote_networks),
             address: self.address.to_string(),
             peer_id: self.peer_id.clone(),
             local_networks: texts(&self.local),
@@ -174,25 +165,6 @@ impl Site {
             ..AddSiteResponse::default()
         };
         Ok((edited, response))
-    }
-
-    /// Assigns a problem of the resulting policy to the field that has caused it, if one has.
-    fn blame(&self, error: FieldError) -> FieldError {
-        let path = parse_key(&error.key).unwrap_or_default();
-        let path = Vec::from_iter(path.iter().map(String::as_str));
-        let field = match path[..] {
-            [_, name, ..] if name != self.name => return error,
-            [_, _] => "name",
-            [.., "secret"] => "secret",
-            [.., "remote_addrs"] => "peer",
-            [.., "local_addrs"] | [.., "local", "id"] => "address",
-            [.., "ids" | "id"] => "peer_id",
-            [.., "local_ts"] => "local_networks",
-            [.., "remote_ts" | "routes" | "blackholes"] => "remote_networks",
-            [.., "interface"] => "name",
-            _ => return error,
-        };
-        violation(field, error.message)
     }
 
     fn proposals(&self) -> Vec<&'static str> {
@@ -267,8 +239,45 @@ impl Site {
     }
 }
 
-fn texts(networks: &[IpNet]) -> Vec<String> {
+/// Assigns a problem of the resulting policy to the field that has caused it, if one has.
+pub(super) fn blame(site: &str, error: FieldError) -> FieldError {
+    let path = parse_key(&error.key).unwrap_or_default();
+    let path = Vec::from_iter(path.iter().map(String::as_str));
+    let field = match path[..] {
+        [_, name, ..] if name != site => return error,
+        [_, _] => "name",
+        [.., "secret"] => "secret",
+        [.., "remote_addrs"] => "peer",
+        [.., "local_addrs"] | [.., "local", "id"] => "address",
+        [.., "ids" | "id"] => "peer_id",
+        [.., "local_ts"] => "local_networks",
+        [.., "remote_ts" | "routes" | "blackholes"] => "remote_networks",
+        [.., "interface"] => "name",
+        _ => return error,
+    };
+    violation(field, error.message)
+}
+
+pub(crate) fn texts(networks: &[IpNet]) -> Vec<String> {
     networks.iter().map(ToString::to_string).collect()
+}
+
+/// The warning about a pre-shared key that is short.
+pub(super) fn weakness(key: &str) -> Option<String> {
+    let warning =
+        || format!("the key has fewer than {SHORT_SECRET} characters, and can be guessed");
+    (key.len() < SHORT_SECRET).then(warning)
+}
+
+/// Tells the operator how hosts on this side reach these networks.
+pub(crate) fn route_advice(policy: &Policy, networks: &[String]) -> String {
+    let via = policy
+        .gateways
+        .first()
+        .and_then(|gateway| gateway.inner.first());
+    let via = via.map_or("the gateway".into(), |net| net.addr().to_string());
+    let networks = networks.join(", ");
+    format!("Hosts on this side need a route to {networks} via {via}.")
 }
 
 fn overlap(a: &IpNet, b: &IpNet) -> bool {
@@ -276,7 +285,7 @@ fn overlap(a: &IpNet, b: &IpNet) -> bool {
 }
 
 /// The outer addresses of the first virtual gateway. A standalone member has none.
-fn outer(policy: &Policy) -> &[IpNet] {
+pub(crate) fn outer(policy: &Policy) -> &[IpNet] {
     policy
         .gateways
         .first()
@@ -284,8 +293,10 @@ fn outer(policy: &Policy) -> &[IpNet] {
 }
 
 fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), String> {
-    if name.is_empty() || name.contains(char::is_control) {
-        Err("a name is needed, without control characters".into())
+    if name.is_empty() {
+        Err("a name is needed".into())
+    } else if name.contains(char::is_control) {
+        Err("expected a name without control characters".into())
     } else if policy.connection(name).is_some() {
         Err(format!(
             "the connection {name:?} has this name already: change its networks, or remove the site first"
@@ -300,7 +311,7 @@ fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), Str
     }
 }
 
-fn check_peer(peer: &str, cloud_address: Option<&str>) -> Result<(), String> {
+pub(super) fn check_peer(peer: &str, cloud_address: Option<&str>) -> Result<(), String> {
     // A name that ends in a number is a mistyped address.
     let is_name = is_plain(peer)
         && !peer
@@ -318,7 +329,12 @@ fn check_peer(peer: &str, cloud_address: Option<&str>) -> Result<(), String> {
     }
 }
 
-fn check_identity(policy: &Policy, text: &str, own: Option<IpAddr>) -> Result<(), String> {
+pub(super) fn check_identity(
+    policy: &Policy,
+    site: &str,
+    text: &str,
+    own: Option<IpAddr>,
+) -> Result<(), String> {
     let id = text
         .parse::<Identity>()
         .map_err(|error| error.to_string())?;
@@ -332,7 +348,7 @@ fn check_identity(policy: &Policy, text: &str, own: Option<IpAddr>) -> Result<()
     match policy
         .connections
         .iter()
-        .find(|other| other.remote_id == id)
+        .find(|other| other.remote_id == id && other.name != site)
     {
         Some(other) => Err(format!(
             "the connection {:?} has this peer already: change its networks, or remove that site first",
@@ -369,7 +385,7 @@ fn source_towards(peer: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-fn networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
+pub(crate) fn networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
     if !(1..=MAX_SITE_NETWORKS).contains(&texts.len()) {
         return Err(format!(
             "expected 1 to {MAX_SITE_NETWORKS} networks, such as 10.1.0.0/24"
@@ -382,7 +398,7 @@ fn networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
     texts.iter().map(parse).collect()
 }
 
-fn local_networks(policy: &Policy, given: &[String]) -> Result<Vec<IpNet>, String> {
+pub(crate) fn local_networks(policy: &Policy, given: &[String]) -> Result<Vec<IpNet>, String> {
     match (given, policy.gateways.first()) {
         ([], Some(gateway)) if !gateway.inner.is_empty() => {
             Ok(gateway.inner.iter().map(IpNet::trunc).collect())
@@ -394,12 +410,16 @@ fn local_networks(policy: &Policy, given: &[String]) -> Result<Vec<IpNet>, Strin
     }
 }
 
-/// Refuses networks that a connection, an interface or a pool has.
-fn unclaimed(policy: &Policy, remote: Vec<IpNet>) -> Result<Vec<IpNet>, String> {
+/// Refuses networks that a pool has, or a connection or an interface other than the site's own.
+pub(crate) fn unclaimed(
+    policy: &Policy,
+    site: &str,
+    remote: Vec<IpNet>,
+) -> Result<Vec<IpNet>, String> {
     // A default route, as of a route-based tunnel, gives way to any network.
     let clashes =
         |taken: &IpNet| taken.prefix_len() > 0 && remote.iter().any(|net| overlap(net, taken));
-    for other in &policy.connections {
+    for other in policy.connections.iter().filter(|other| other.name != site) {
         let selectors = other.children.iter().flat_map(|child| &child.remote_ts);
         let mut taken = selectors.flat_map(|selector| match selector {
             SelectorTemplate::Fixed(selector) => selector.networks(),
@@ -412,7 +432,7 @@ fn unclaimed(policy: &Policy, remote: Vec<IpNet>) -> Result<Vec<IpNet>, String> 
             ));
         }
     }
-    for other in &policy.interfaces {
+    for other in policy.interfaces.iter().filter(|other| other.name != site) {
         if let Some(net) = other.routes.iter().copied().find(clashes) {
             return Err(format!(
                 "the interface {:?} leads to {net} already",

@@ -67,7 +67,13 @@ fn the_settings_for_another_evergate_mirror_ours() {
 fn all_wrong_fields_are_named_at_once() {
     let (edited, _) = added(&parsed(""), &request("")).unwrap();
     let again = wrong_fields(&edited.policy, &request("acme"));
-    assert_eq!(again, ["vendor", "name", "peer", "remote_networks"]);
+    assert_eq!(again, ["vendor", "name"]);
+    let renamed = AddSiteRequest {
+        name: "other".into(),
+        ..request("acme")
+    };
+    let clashes = wrong_fields(&edited.policy, &renamed);
+    assert_eq!(clashes, ["vendor", "peer", "remote_networks"]);
     let hexadecimal = AddSiteRequest {
         secret: "0xabc".into(),
         ..request("")
@@ -92,4 +98,72 @@ fn nothing_is_injected_into_the_other_end() {
         site_key::with_key(&response.peer_settings.unwrap(), "a';reboot"),
         None
     );
+}
+
+fn described(policy: &Policy) -> evergate_proto::admin::Site {
+    describe(policy, policy.connection("branch").unwrap()).unwrap()
+}
+
+fn update() -> UpdateSiteRequest {
+    UpdateSiteRequest {
+        name: "branch".into(),
+        ..UpdateSiteRequest::default()
+    }
+}
+
+#[test]
+fn a_changed_site_is_the_same_as_one_that_was_added_so() {
+    for vendor in VENDORS {
+        let with_key = |secret: &str| AddSiteRequest {
+            secret: secret.into(),
+            ..request(vendor.id)
+        };
+        let before = added(&parsed(""), &with_key("one")).unwrap().0.policy;
+        assert_eq!(
+            existing::updated(&before, &update()).unwrap().policy,
+            before
+        );
+        let wanted = AddSiteRequest {
+            peer: "192.0.2.9".into(),
+            remote_networks: vec!["10.10.0.0/23".into(), "10.10.9.0/24".into()],
+            ..with_key("two")
+        };
+        let change = UpdateSiteRequest {
+            peer: Some(wanted.peer.clone()),
+            remote_networks: wanted.remote_networks.clone(),
+            secret: wanted.secret.clone(),
+            ..update()
+        };
+        let after = existing::updated(&before, &change).unwrap().policy;
+        assert_eq!(after, added(&parsed(""), &wanted).unwrap().0.policy);
+        assert_eq!(described(&after).remote_networks, wanted.remote_networks);
+    }
+}
+
+#[test]
+fn a_change_keeps_the_identity_of_a_moving_peer_and_the_networks_of_other_sites() {
+    let first = added(&parsed(""), &request("")).unwrap().0.policy;
+    let other = AddSiteRequest {
+        name: "other".into(),
+        peer: "192.0.2.5".into(),
+        remote_networks: vec!["10.10.5.0/24".into()],
+        ..request("")
+    };
+    let both = added(&first, &other).unwrap().0.policy;
+    let moving = UpdateSiteRequest {
+        peer: Some(String::new()),
+        ..update()
+    };
+    let site = described(&existing::updated(&both, &moving).unwrap().policy);
+    assert_eq!((&*site.peer, &*site.peer_id), ("", "192.0.2.1"));
+    let clashing = UpdateSiteRequest {
+        peer: Some(other.peer),
+        remote_networks: other.remote_networks,
+        ..update()
+    };
+    let Err(DocumentError::Fields(wrong)) = existing::updated(&both, &clashing) else {
+        panic!("the change is accepted");
+    };
+    let fields = Vec::from_iter(wrong.iter().map(|error| &error.key));
+    assert_eq!(fields, ["peer", "remote_networks"]);
 }

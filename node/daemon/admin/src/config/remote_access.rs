@@ -1,0 +1,398 @@
+//! Remote access: its state, and the entries that turn it on.
+
+use super::{
+    DocumentError, PolicyCall,
+    sites::{
+        entry,
+        site::{
+            Violations, local_networks, networks, outer, route_advice, texts, unclaimed, violation,
+        },
+    },
+};
+use crate::{access::audit::Audited, pki};
+use evergate_api::{AdminError, blocking};
+use evergate_config::{
+    NamedFiles, PolicyTable,
+    edit::{Edit, EditError, Edited, EntryEdit},
+};
+use evergate_gateway::clock::calendar;
+use evergate_handle::MemberHandle;
+use evergate_ike::policy::{AccessRule, Connection, Policy, groups_in};
+use evergate_model::selector::{SelectorTemplate, TrafficSelector};
+use evergate_proto::admin::{
+    AcmeOrder, ApplyConfigResponse, ChangeOptions, ChangeUsersCaRequest, EnableRemoteAccessRequest,
+    EnableRemoteAccessResponse, GatewayCertificate, IssueCertificateRequest, RemoteAccess,
+    change_users_ca_request::Change,
+};
+use evergate_provision::{authority::HolderKey, site_key::is_plain};
+use evergate_state::State;
+use ipnet::IpNet;
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use toml::{Table, toml};
+
+/// The name of the connection, and of its pool, key and ACME certificate.
+pub(super) const NAME: &str = "people";
+
+/// The name of the users' CA in the policy.
+const AUTHORITY: &str = "users";
+
+const DEFAULT_POOL: &str = "10.99.0.0/22";
+
+evergate_catalog::limits! {
+    /// Connections, networks and groups that the state of remote access lists, of each. They are
+    /// part of one message.
+    const MAX_LISTED: usize = 1000;
+}
+
+/// Whether a connection's peers log in as users, or get addresses.
+pub(crate) fn is_remote_access(connection: &Connection) -> bool {
+    connection.remote_eap().is_some() || !connection.pools.is_empty() || connection.access_rules
+}
+
+fn is_enabled(policy: &Policy) -> bool {
+    policy.connection(NAME).is_some() || policy.authorities.iter().any(|ca| ca.name == AUTHORITY)
+}
+
+/// Answers GetRemoteAccess.
+pub(crate) async fn get(node: &MemberHandle) -> Result<RemoteAccess, AdminError> {
+    let policy = node.policy();
+    Ok(RemoteAccess {
+        devices_awaiting_approval: node.replica.read(State::unapproved_devices) as u64,
+        ..blocking(move || describe(&policy)).await?
+    })
+}
+
+pub(super) fn describe(policy: &Policy) -> RemoteAccess {
+    fn listed(all: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+        let first = all.into_iter().take(MAX_LISTED);
+        first.map(|item| item.to_string()).collect()
+    }
+    let own = Vec::from_iter(policy.connections.iter().filter(|c| is_remote_access(c)));
+    let children = own.iter().flat_map(|connection| &connection.children);
+    let selectors = children.flat_map(|child| &child.local_ts);
+    let mut networks = BTreeSet::from_iter(selectors.flat_map(SelectorTemplate::fixed_networks));
+    if own.is_empty() {
+        networks.extend(local_networks(policy, &[]).unwrap_or_default());
+    }
+    let wholes = Vec::from_iter(
+        networks
+            .iter()
+            .take(MAX_LISTED)
+            .copied()
+            .map(TrafficSelector::network),
+    );
+    let is_open = |rule: &&AccessRule| {
+        let has_whole = |to: &TrafficSelector| wholes.iter().any(|whole| to.contains(whole));
+        rule.audience.everybody && rule.except.is_empty() && rule.to.iter().any(has_whole)
+    };
+    let open_rules = listed(
+        policy
+            .access
+            .rules
+            .iter()
+            .filter(is_open)
+            .map(|rule| &rule.name),
+    );
+    let portal = policy.access.portal.as_ref();
+    RemoteAccess {
+        enabled: is_enabled(policy),
+        connections: listed(own.iter().map(|c| &c.name)),
+        without_rules: listed(own.iter().filter(|c| !c.access_rules).map(|c| &c.name)),
+        networks: listed(networks),
+        groups: listed(groups_in(
+            &policy.connections,
+            &policy.pools,
+            &policy.access,
+        )),
+        address: own_address(policy).unwrap_or_default(),
+        portal_url: portal.map(|portal| portal.url.clone()).unwrap_or_default(),
+        devices_awaiting_approval: 0,
+        open_rules,
+    }
+}
+
+fn own_address(policy: &Policy) -> Option<String> {
+    Some(outer(policy).first()?.addr().to_string())
+}
+
+/// Changes of several entries, which are applied together, and the files that they name.
+#[derive(Default)]
+pub(super) struct Entries {
+    edits: Vec<EntryEdit>,
+    pub(super) files: NamedFiles,
+}
+
+impl Entries {
+    pub(super) fn edit(&mut self, table: PolicyTable, name: &str, edit: Edit) {
+        self.edits.push(entry(table, name, edit));
+    }
+
+    pub(super) fn add(&mut self, table: PolicyTable, name: &str, settings: Table) {
+        self.edit(table, name, Edit::Create(settings));
+    }
+
+    /// Returns the path by which an entry names these contents. Errors about them have it too.
+    fn attach(&mut self, what: &str, contents: &[u8]) -> String {
+        let path = format!("/{what} of the request");
+        self.files
+            .insert(path.clone().into(), contents.to_vec().into());
+        path
+    }
+
+    /// Adds an ACME certificate for a host.
+    pub(super) fn order(&mut self, name: &str, host: &str, order: &AcmeOrder) {
+        let mut settings = toml! { names = [host] accept_terms = true };
+        if !order.directory.is_empty() {
+            settings.insert("directory".into(), order.directory.as_str().into());
+        }
+        if !order.cacert.is_empty() {
+            let path = self.attach("ACME CA", &order.cacert);
+            settings.insert("cacert".into(), path.into());
+        }
+        self.add(PolicyTable::Acme, name, settings);
+    }
+
+    /// The policy with the changes. The warnings are those about the last entry. `fields` has the
+    /// field of the request for each key that comes from one.
+    pub(super) fn apply(
+        mut self,
+        present: &Policy,
+        fields: &[(&str, &str)],
+    ) -> Result<Edited, DocumentError> {
+        let mut last = self.edits.pop().expect("callers add an entry");
+        last.files = self.files;
+        let edited = last.apply_with(&self.edits, present, calendar());
+        edited.map_err(|error| match error {
+            EditError::Invalid(mut all) => {
+                for error in &mut all {
+                    let cause = fields.iter().find(|(key, _)| error.key == *key);
+                    if let Some((_, field)) = cause {
+                        *error = violation(field, std::mem::take(&mut error.message));
+                    }
+                }
+                DocumentError::Fields(all)
+            }
+            other => refused(&other.to_string()),
+        })
+    }
+}
+
+pub(super) fn refused(why: &str) -> DocumentError {
+    AdminError::Refused(format!("nothing was changed: {why}")).into()
+}
+
+/// Checks a request, and returns its values with their defaults.
+fn checked(
+    present: &Policy,
+    request: &EnableRemoteAccessRequest,
+) -> Result<EnableRemoteAccessResponse, DocumentError> {
+    if is_enabled(present) {
+        return Err(refused(&format!(
+            "remote access is enabled already: there is the connection {NAME:?} or the authority {AUTHORITY:?}. `ctl set` changes them"
+        )));
+    }
+    let mut wrong = Violations::default();
+    let name = match &request.name[..] {
+        "" if request.acme.is_some() => Err("a public CA needs a host name".to_owned()),
+        "" => own_address(present)
+            .ok_or_else(|| "the host name or address that devices connect to is needed".into()),
+        name if is_plain(name) || name.parse::<IpAddr>().is_ok() => Ok(name.to_owned()),
+        name => Err(format!("{name:?} is neither a host name nor an address")),
+    };
+    let name = wrong.check("name", name);
+    let local = wrong.check(
+        "local_networks",
+        local_networks(present, &request.local_networks),
+    );
+    let pool = Some(&request.pool[..]).filter(|pool| !pool.is_empty());
+    let pool = networks(&[pool.unwrap_or(DEFAULT_POOL).to_owned()]);
+    let pool = wrong.check("pool", pool.and_then(|pool| unclaimed(present, NAME, pool)));
+    for server in &request.dns {
+        let parsed = server.parse::<IpAddr>();
+        wrong.check(
+            "dns",
+            parsed.map_err(|_| format!("{server:?} is not an address")),
+        );
+    }
+    if !wrong.0.is_empty() {
+        return Err(DocumentError::Fields(wrong.0));
+    }
+    let pool = texts(&pool.unwrap_or_default());
+    Ok(EnableRemoteAccessResponse {
+        applied: None,
+        connection: NAME.to_owned(),
+        name: name.unwrap_or_default(),
+        local_networks: local.iter().flatten().map(IpNet::to_string).collect(),
+        advice: match request.masquerade {
+            true => String::new(),
+            false => route_advice(present, &pool),
+        },
+        pool: pool.concat(),
+    })
+}
+
+/// The policy with remote access.
+fn enabled(
+    present: &Policy,
+    request: &EnableRemoteAccessRequest,
+) -> Result<(Edited, EnableRemoteAccessResponse), DocumentError> {
+    let values = checked(present, request)?;
+    let name = &values.name[..];
+    let mut entries = Entries::default();
+    let mut connection = toml! {
+        pools = [NAME]
+        remote = { auth = "eap-mschapv2" }
+        children = { net = { local_ts = (values.local_networks.clone()) } }
+    };
+    if let Some(order) = &request.acme {
+        entries.order(NAME, name, order);
+        connection.extend(toml! { local = { acme = NAME } });
+    } else if let Some(given) = &request.certificate {
+        let chain = entries.attach("certificate", &given.chain);
+        connection.extend(toml! { local = { auth = "pubkey", id = name, certs = [chain] } });
+        let key = entries.attach("key", &given.key);
+        entries.add(PolicyTable::Secrets, NAME, toml! { file = key });
+        if !given.users_ca.is_empty() {
+            let cacert = entries.attach("CA", &given.users_ca);
+            let crl = entries.attach("CRL", &given.crl);
+            let cacerts = vec![cacert.clone()];
+            connection.extend(toml! { remote = { auth = "eap-dynamic", cacerts = cacerts } });
+            entries.add(
+                PolicyTable::Authorities,
+                AUTHORITY,
+                toml! { cacert = cacert crl = crl },
+            );
+        }
+    }
+    let pool = toml! {
+        addrs = (values.pool.clone())
+        masquerade = (request.masquerade)
+        dns = (request.dns.clone())
+        domains = (request.domains.clone())
+    };
+    entries.add(PolicyTable::Pools, NAME, pool);
+    entries.add(PolicyTable::Connections, NAME, connection);
+    let fields = [
+        ("pools.people.addrs", "pool"),
+        ("pools.people.dns", "dns"),
+        ("pools.people.domains", "domains"),
+        ("acme.people.names", "name"),
+        ("connections.people.local.id", "name"),
+        ("connections.people.children.net.local_ts", "local_networks"),
+    ];
+    Ok((entries.apply(present, &fields)?, values))
+}
+
+impl PolicyCall<'_> {
+    /// Answers EnableRemoteAccess.
+    pub(crate) async fn enable_remote_access(
+        &self,
+        mut request: EnableRemoteAccessRequest,
+    ) -> Result<(ApplyConfigResponse, EnableRemoteAccessResponse), DocumentError> {
+        // This comes first, so that a wrong request creates no CA.
+        let name = checked(&self.node.policy(), &request)?.name;
+        if request.acme.is_none() && request.certificate.is_none() {
+            let audited = Audited::begin(self.node, &self.call, &self.arguments).await?;
+            let certified = self.certify(name, &request.permit).await;
+            audited.end_with(&certified);
+            request.certificate = Some(certified?);
+        }
+        self.apply_harmless(move |present| enabled(present, &request))
+            .await
+    }
+
+    /// Creates the users' CA unless an earlier attempt has, and has it certify a new key.
+    async fn certify(&self, name: String, permit: &str) -> Result<GatewayCertificate, AdminError> {
+        let domain = if permit.is_empty() { &name } else { permit };
+        let change = Some(Change::Create(domain.to_owned()));
+        pki::change(self.node, ChangeUsersCaRequest { change }).await?;
+        let key = blocking(HolderKey::generate).await??;
+        let terms = IssueCertificateRequest {
+            name,
+            gateway: true,
+            public_key: key.spki(),
+            ..IssueCertificateRequest::default()
+        };
+        let issued = pki::issue(self.node, terms).await?;
+        Ok(GatewayCertificate {
+            chain: issued.certificate,
+            key: key.pkcs8().to_vec(),
+            users_ca: issued.authority,
+            crl: issued.crl,
+        })
+    }
+
+    /// Applies the policy that `plan` makes of the present one, unless an SA would end.
+    pub(super) async fn apply_harmless<T: Send + 'static>(
+        &self,
+        plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
+    ) -> Result<(ApplyConfigResponse, T), DocumentError> {
+        let plan = Arc::new(plan);
+        let run = |options| {
+            let plan = Arc::clone(&plan);
+            self.change_whole(options, move |present| plan(present))
+        };
+        let dry_run = ChangeOptions {
+            dry_run: true,
+            ..ChangeOptions::default()
+        };
+        let (trial, _) = run(dry_run).await?;
+        if let Some(first) = trial.losses.first() {
+            return Err(refused(&format!(
+                "{} SAs would lose access, such as that of {}: {}",
+                trial.loss_count, first.remote_id, first.reason
+            )));
+        }
+        run(ChangeOptions::default()).await
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn parsed(text: &str) -> Policy {
+        evergate_config::parse(text, ".".as_ref()).unwrap().policy
+    }
+
+    pub(crate) fn request() -> EnableRemoteAccessRequest {
+        EnableRemoteAccessRequest {
+            name: "vpn.example.org".into(),
+            local_networks: vec!["10.1.0.0/16".into()],
+            acme: Some(AcmeOrder::default()),
+            ..EnableRemoteAccessRequest::default()
+        }
+    }
+
+    pub(crate) fn with_remote_access() -> Policy {
+        enabled(&parsed(""), &request()).unwrap().0.policy
+    }
+
+    #[test]
+    fn remote_access_is_enabled_once_and_at_first_without_rules() {
+        let policy = with_remote_access();
+        let state = describe(&policy);
+        assert!(state.enabled && state.portal_url.is_empty());
+        assert_eq!(state.without_rules, [NAME]);
+        assert_eq!(state.networks, ["10.1.0.0/16"]);
+        assert!(matches!(
+            checked(&policy, &request()),
+            Err(DocumentError::Other(_))
+        ));
+    }
+
+    #[test]
+    fn each_wrong_field_is_named_before_a_ca_is_made() {
+        let wrong = EnableRemoteAccessRequest {
+            name: "a b".into(),
+            pool: "10.99".into(),
+            dns: vec!["resolver".into()],
+            ..EnableRemoteAccessRequest::default()
+        };
+        let Err(DocumentError::Fields(all)) = checked(&parsed(""), &wrong) else {
+            panic!("the request is accepted");
+        };
+        let fields = Vec::from_iter(all.iter().map(|error| &error.key));
+        assert_eq!(fields, ["name", "local_networks", "pool", "dns"]);
+    }
+}
