@@ -16,10 +16,11 @@ const OPTIONS: &str = "--headless --disable-gpu --disable-quic --no-first-run --
 /// The key under which WebDriver gives the reference to an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// Finds a visible link or button by its text, in `<main>` before elsewhere.
+/// Finds a visible link or button by its text or its `aria-label`, in `<main>` before elsewhere.
 const BY_TEXT: &str = "const all = within => [...document.querySelectorAll(within)];
     return [...all('main button'), ...all('main a'), ...all('a, button, summary')]
-        .find(e => e.checkVisibility() && e.innerText.trim() === arguments[0]) ?? null";
+        .find(e => e.checkVisibility() && [e.innerText.trim(), e.ariaLabel].includes(arguments[0]))
+        ?? null";
 
 /// Finds a field by the first text in its label, which a hint may follow.
 const BY_LABEL: &str = "const own = l => [...l.childNodes].map(n => n.textContent.trim());
@@ -29,6 +30,23 @@ const BY_LABEL: &str = "const own = l => [...l.childNodes].map(n => n.textConten
 /// Finds an option of a list by the start of its text.
 const OPTION: &str =
     "return [...arguments[0].options].find(o => o.text.startsWith(arguments[1])) ?? null";
+
+/// The number of presses of Tab that lead from the focus to an element; negative with Shift. From
+/// an element that Tab does not reach, one press leads to one that it does.
+const TABS: &str =
+    "const controls = 'a[href], button, input, select, textarea, summary, [tabindex]';
+    const all = [...document.querySelectorAll(controls)]
+        .filter(e => e.tabIndex >= 0 && !e.disabled && e.checkVisibility());
+    const [from, to] = [document.activeElement, arguments[0]].map(e => all.indexOf(e));
+    return to < 0 ? null : from < 0 ? 1 : to - from";
+
+/// Keys, as WebDriver encodes them.
+const TAB: char = '\u{e004}';
+const ENTER: char = '\u{e007}';
+const SHIFT: char = '\u{e008}';
+const CONTROL: char = '\u{e009}';
+const HOME: char = '\u{e011}';
+const DOWN: char = '\u{e015}';
 
 /// Runs axe-core, which must not fetch style sheets: a strict CSP would report that.
 const AXE: &str = "return axe.run(document, {resultTypes: ['violations'], preload: false})
@@ -40,6 +58,8 @@ const AXE: &str = "return axe.run(document, {resultTypes: ['violations'], preloa
 /// files.
 #[derive(Debug)]
 pub struct Browser {
+    /// Whether controls are reached by Tab and worked by keys, and never by the mouse.
+    pub by_keyboard: bool,
     driver: Process,
     namespace: Option<String>,
     /// The session's URL at chromedriver.
@@ -78,6 +98,7 @@ impl Browser {
         truncate(&log)?;
         let env = [("HOME", path.as_str()), ("TMPDIR", path.as_str())];
         let mut browser = Self {
+            by_keyboard: false,
             driver: Process::start(&command, &env, &log)?,
             namespace: namespace.map(str::to_owned),
             session: String::new(),
@@ -107,14 +128,69 @@ impl Browser {
     pub fn click(&self, text: &str) -> Result<()> {
         self.retry(&format!("a click on {text:?}"), || {
             let element = self.script_with(BY_TEXT, &json!([text]))?;
-            self.act(&element, "click", &json!({}))
+            self.work(&element, ENTER)
         })
+    }
+
+    /// Waits for the checkbox with this label, and changes it.
+    pub fn tick(&self, label: &str) -> Result<()> {
+        self.retry(&format!("the checkbox {label:?} changes"), || {
+            self.work(&self.script_with(BY_LABEL, &json!([label]))?, ' ')
+        })
+    }
+
+    /// Chooses a file for the field with this label. The system's dialog is not used.
+    pub fn upload(&self, label: &str, file: &Path) -> Result<()> {
+        let field = self.script_with(BY_LABEL, &json!([label]))?;
+        self.act(&field, "value", &json!({ "text": file }))
+    }
+
+    /// Clicks a control, or presses this key on it.
+    fn work(&self, element: &Value, key: char) -> Result<()> {
+        if !self.by_keyboard {
+            return self.act(element, "click", &json!({}));
+        }
+        self.tab_to(element)?;
+        self.press(None, [key])
+    }
+
+    fn tab_to(&self, element: &Value) -> Result<()> {
+        for _ in 0..3 {
+            let presses = self.script_with(TABS, &json!([element]))?;
+            let presses = presses.as_i64().context("Tab does not reach the element")?;
+            if presses == 0 {
+                return Ok(());
+            }
+            let tabs = (0..presses.abs()).map(|_| TAB);
+            self.press((presses < 0).then_some(SHIFT), tabs)?;
+        }
+        bail!("the focus does not arrive at the element")
+    }
+
+    /// Presses keys one after another, while a modifier is held.
+    fn press(&self, modifier: Option<char>, keys: impl IntoIterator<Item = char>) -> Result<()> {
+        let down = |key| json!({ "type": "keyDown", "value": key });
+        let up = |key| json!({ "type": "keyUp", "value": key });
+        let strokes = keys.into_iter().flat_map(|key| [down(key), up(key)]);
+        let all = modifier
+            .map(down)
+            .into_iter()
+            .chain(strokes)
+            .chain(modifier.map(up));
+        let source = json!({ "type": "key", "id": "keyboard", "actions": Vec::from_iter(all) });
+        self.post("/actions", &json!({ "actions": [source] }))
+            .map(drop)
     }
 
     /// Waits for the field with this label, and types `text` in place of its content.
     pub fn fill(&self, label: &str, text: &str) -> Result<()> {
         self.retry(&format!("the field {label:?} takes text"), || {
             let field = self.script_with(BY_LABEL, &json!([label]))?;
+            if self.by_keyboard {
+                self.tab_to(&field)?;
+                self.press(Some(CONTROL), ['a'])?;
+                return self.press(None, text.chars());
+            }
             self.act(&field, "clear", &json!({}))?;
             self.act(&field, "value", &json!({ "text": text }))
         })
@@ -125,6 +201,12 @@ impl Browser {
         self.retry(&format!("the list {label:?} has {option:?}"), || {
             let list = self.script_with(BY_LABEL, &json!([label]))?;
             let found = self.script_with(OPTION, &json!([list, option]))?;
+            if self.by_keyboard {
+                let index = self.script_with("return arguments[0].index", &json!([found]))?;
+                let downs = (0..index.as_u64().context("no index")?).map(|_| DOWN);
+                self.tab_to(&list)?;
+                return self.press(None, [HOME].into_iter().chain(downs));
+            }
             self.act(&found, "click", &json!({}))
         })
     }
@@ -172,6 +254,13 @@ impl Browser {
         let value = if dark { "dark" } else { "light" };
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": value }] });
         self.devtools("Emulation.setEmulatedMedia", &media)
+            .map(drop)
+    }
+
+    /// Sets the time zone, by its name in the IANA's database.
+    pub fn set_time_zone(&self, name: &str) -> Result<()> {
+        let zone = json!({ "timezoneId": name });
+        self.devtools("Emulation.setTimezoneOverride", &zone)
             .map(drop)
     }
 

@@ -1,5 +1,6 @@
 //! The web console of a cluster with default settings, in a browser and by plain HTTPS.
 
+mod jobs;
 pub(crate) mod tour;
 
 use anyhow::{Context, ensure};
@@ -83,7 +84,6 @@ fn add_site(tour: &mut Tour<'_>) -> Result<String> {
     browser.click("Review")?;
     browser.wait_for("main button", "Apply")?;
     browser.wait_for("main", "10.10.3.0/24")?;
-    tour.inspect("site-review")?;
     browser.click("Apply")?;
     let settings = browser.wait_for("pre#peer-settings", "connections")?;
     tour.inspect("site-added")?;
@@ -100,7 +100,7 @@ fn a_reader_changes_nothing(
 ) -> Result<()> {
     const CONTROLS: &str = "return [...document.querySelectorAll('main a, main button')]
         .filter(e => e.form?.getAttribute('method')?.toLowerCase() === 'post'
-            || /^(Rekey|Terminate|Redirect|Remove|Apply|Drain)$/.test(e.textContent.trim()))
+            || /^(Rekey|Terminate|Redirect|Remove|Apply|Drain|Edit|Approve|Replace)$/.test(e.textContent.trim()))
         .map(e => e.textContent.trim()).join(', ')";
     let version = member.status()?["policy_version"].clone();
     tour.browser.click("Sign out")?;
@@ -120,6 +120,12 @@ fn a_reader_changes_nothing(
     }
     ensure!(member.status()?["policy_version"] == version);
     Ok(())
+}
+
+fn times_are_in_the_readers_zone(tour: &Tour<'_>) -> Result<()> {
+    tour.browser.set_time_zone("Asia/Kathmandu")?;
+    tour.open("/activity")?;
+    tour.browser.wait_for(".event .when", "GMT+5:45").map(drop)
 }
 
 #[drill(timed, long)]
@@ -155,6 +161,7 @@ fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
         tour.open(path)?;
         browser.wait_for(css, MARKUP)?;
     }
+    times_are_in_the_readers_zone(&tour)?;
     let before = Spis::of(&trio.peer.sas()?);
     a_reader_changes_nothing(&tour, &console, &trio.members[here], &pages)?;
     browser.click("Sign out")?;
@@ -176,7 +183,7 @@ fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
     flow.runs(5, secs(20))?;
     Spis::of(&trio.peer.sas()?).are_still(&before)?;
     tour.inspect("takeover")?;
-    tour.open("/takeovers")?;
+    tour.open("/cluster")?;
     browser.wait_for("[data-takeover]", &moved)?;
     tour.inspect("takeovers-one")?;
     tour.photograph("failure", &pages)?;
@@ -252,7 +259,9 @@ fn serves_json(console: &Console, token: &str, alice: &Client) -> Result<()> {
         !error["code"].is_null() && error["message"].is_string(),
         "{error}"
     );
-    call("WatchConsoleCertificate", "{}")?.has_status(404)?;
+    for withheld in ["WatchConsoleCertificate", "AddMember", "Backup"] {
+        call(withheld, "{}")?.has_status(404)?;
+    }
     for client in [&console.anybody, alice] {
         client.get("/api/v1/GetStatus")?.has_status(401)?;
     }
@@ -329,7 +338,7 @@ fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
         (
             "connections",
             "name=c1&key:remote.id=other.test",
-            "1 SA would lose access",
+            "1 tunnel would lose access",
         ),
         (
             "gateways",
@@ -339,7 +348,7 @@ fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
     ] {
         let page = send(&format!("/configuration/{kind}/edit"), fields)?.text();
         ensure!(
-            page.contains(loss) && !page.contains("Nobody loses"),
+            page.contains(loss) && !page.contains("Nobody is disconnected"),
             "{page}"
         );
     }
@@ -395,6 +404,47 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
     };
     shows_the_tunnel(&alice)?;
     shows_the_tunnel(&console.sign_in(&robot)?)?;
+    trio.lab.passed();
+    Ok(())
+}
+
+#[drill(idle)]
+fn takeovers_and_figures_outlast_a_restart_of_all_members() -> Result<()> {
+    let mut trio = start()?;
+    connect(&mut trio)?;
+    let owner = trio.active(G)?;
+    trio.members[owner].kill9()?;
+    let successor = trio.active(G)?;
+    let json = |member: &Member, command: &str| {
+        anyhow::Ok(serde_json::from_str::<Value>(
+            &member.ctl(&[command, "--json"])?,
+        )?)
+    };
+    let oldest = |member: &Member| {
+        let takeovers = json(member, "takeovers")?;
+        let first = takeovers.as_array().and_then(|all| all.last().cloned());
+        let sample = json(member, "history")?[0]["time_ms"].take();
+        anyhow::Ok((first.unwrap_or_default(), sample))
+    };
+    let mut before = Default::default();
+    until(secs(60), "the takeover and a step are measured", || {
+        before = oldest(&trio.members[successor])?;
+        Ok(before.0["gap_us"].is_u64() && before.1.is_u64())
+    })?;
+    ensure!(before.0["ike_sas"] == 1, "{before:?}");
+    // The successor's file is the only one that is certain to be current.
+    trio.members[MEMBERS - owner - successor].kill9()?;
+    trio.members[successor].stop()?;
+    trio.start_members(&[])?;
+    until(
+        secs(30),
+        "the member that died first has the history",
+        || {
+            let after = oldest(&trio.members[owner])?;
+            ensure!(after == before, "{after:?} instead of {before:?}");
+            Ok(true)
+        },
+    )?;
     trio.lab.passed();
     Ok(())
 }

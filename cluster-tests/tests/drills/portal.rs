@@ -3,7 +3,7 @@
 mod company;
 mod invited;
 mod planes;
-mod reach;
+pub(crate) mod reach;
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
@@ -47,6 +47,14 @@ fn is_refusal(answer: &Answer, what: &str) -> Result<()> {
         "{what}: {status}: {page}"
     );
     Ok(())
+}
+
+/// The text of the element with this ID, without blanks.
+pub(crate) fn text_of(page: &str, id: &str) -> Result<String> {
+    let after = page.split_once(&format!("id=\"{id}\""));
+    let text = after.and_then(|(_, rest)| rest.split(['>', '<']).nth(1));
+    let text = text.with_context(|| format!("no #{id} in {page}"))?;
+    Ok(text.split_whitespace().collect())
 }
 
 /// Checks that a client has no session.

@@ -14,22 +14,39 @@ const SCREENSHOTS: &str = "EVERGATE_SCREENSHOTS";
 const PHONE: (u32, u32) = (390, 844);
 
 /// The pages that exist whatever the cluster has.
-pub(super) const LISTS: [&str; 15] = [
+pub(super) const LISTS: [&str; 20] = [
     "/",
-    "/takeovers",
-    "/tunnels",
-    "/tunnels?search=nothing",
-    "/connections",
-    "/people",
+    "/sites",
     "/sites/new",
-    "/configuration",
-    "/configuration/connections",
-    "/configuration/pools/new",
-    "/revisions",
+    "/people",
+    "/users/new",
+    "/devices",
+    "/rules",
+    "/rules/new",
+    "/remote-access",
     "/cluster",
     "/cluster/certificates",
-    "/cluster/audit",
     "/cluster/sessions",
+    "/activity",
+    "/tunnels",
+    "/tunnels?search=nothing",
+    "/revisions",
+    "/audit",
+    "/configuration",
+    "/configuration/secrets",
+    "/configuration/pools/new",
+];
+
+/// The pages of which the manual has a picture. With `EVERGATE_REWRITE`, a tour saves these.
+const PICTURES: [&str; 8] = [
+    "site",
+    "rule-form",
+    "rules",
+    "devices",
+    "replacement",
+    "portal-sign-in",
+    "portal-device",
+    "portal-connected",
 ];
 
 /// Lists the path and the fields, without `csrf`, of each button that sends a POST request.
@@ -131,6 +148,11 @@ impl<'a> Tour<'a> {
         }
         if browser.script("return document.querySelector('b#x') !== null")? == true {
             found.push("the peer's identity has become markup".to_owned());
+        }
+        if PICTURES.contains(&name) && std::env::var_os("EVERGATE_REWRITE").is_some() {
+            browser.script("scrollTo(0, 0)")?;
+            let top = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
+            browser.screenshot(&top.join(format!("docs/pictures/{name}.png")))?;
         }
         found.extend(browser.errors()?.into_iter().filter(|e| !is_expected(e)));
         let named = found.iter().map(|defect| format!("{name}: {defect}"));

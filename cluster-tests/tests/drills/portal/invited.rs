@@ -1,7 +1,7 @@
 //! A standalone member, and an invited person with a password and one-time codes.
 
 use super::reach::{AT_ONCE, DATABASE, RESOLVER, Reach, TO_WIKI, WIKI};
-use super::{LAPTOP, ctl, ctl_json, enable_remote_access, is_refusal, is_signed_out};
+use super::{LAPTOP, ctl, ctl_json, enable_remote_access, is_refusal, is_signed_out, text_of};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::console::{Answer, Client, attribute};
@@ -65,14 +65,6 @@ impl Office {
         let form = format!("user=bob&password={password}&code={code}");
         self.anybody.post("/sign-in", &form)
     }
-}
-
-/// The text of the element with this ID, without blanks.
-fn text_of(page: &str, id: &str) -> Result<String> {
-    let after = page.split_once(&format!("id=\"{id}\""));
-    let text = after.and_then(|(_, rest)| rest.split(['>', '<']).nth(1));
-    let text = text.with_context(|| format!("no #{id} in {page}"))?;
-    Ok(text.split_whitespace().collect())
 }
 
 /// The token of a one-time link.

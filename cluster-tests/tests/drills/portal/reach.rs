@@ -11,23 +11,23 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 /// A service that the first rule of each drill allows.
-pub(super) const WIKI: &str = "10.10.2.10:8001";
+pub(crate) const WIKI: &str = "10.10.2.10:8001";
 
 /// The destination of that rule.
 pub(super) const TO_WIKI: &str = "to=10.10.2.10[tcp/8001]";
 
 /// Another port of that host.
-pub(super) const DATABASE: &str = "10.10.2.10:8002";
+pub(crate) const DATABASE: &str = "10.10.2.10:8002";
 
 /// The port of the pool's DNS server.
 pub(super) const RESOLVER: &str = "10.10.2.53:53";
 
 /// The time within which a change applies to open tunnels.
-pub(super) const AT_ONCE: Duration = secs(2);
+pub(crate) const AT_ONCE: Duration = secs(2);
 
 /// A client on a host of the lab.
 #[derive(Clone, Copy)]
-pub(super) struct Reach<'a>(pub(super) &'a Lab, pub(super) &'a str);
+pub(crate) struct Reach<'a>(pub(crate) &'a Lab, pub(crate) &'a str);
 
 impl Reach<'_> {
     /// Whether a connection comes about within this time. A server listens meanwhile.
@@ -51,7 +51,7 @@ impl Reach<'_> {
     }
 
     /// Checks now that the client reaches the first destinations and none of the second.
-    pub(super) fn only(self, open: &[&str], closed: &[&str]) -> Result<()> {
+    pub(crate) fn only(self, open: &[&str], closed: &[&str]) -> Result<()> {
         for to in closed {
             ensure!(!self.connects(to, millis(400))?, "{to} is reached");
         }
@@ -68,7 +68,7 @@ impl Reach<'_> {
 
     /// Waits until a destination is not reached, and returns the time until the first attempt that
     /// failed.
-    pub(super) fn closes(self, to: &str, within: Duration) -> Result<Duration> {
+    pub(crate) fn closes(self, to: &str, within: Duration) -> Result<Duration> {
         self.becomes(to, false, within)
     }
 

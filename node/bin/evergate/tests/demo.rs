@@ -252,7 +252,7 @@ fn the_button_of_the_console_causes_a_takeover() {
     let overview = http(address, "/", &cookie, "");
     let csrf = between(&overview, r#"name="csrf" value=""#, "\"");
     let takeovers = || {
-        http(address, "/takeovers", &cookie, "")
+        http(address, "/cluster", &cookie, "")
             .matches("data-takeover")
             .count()
     };

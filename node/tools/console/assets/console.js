@@ -10,6 +10,10 @@ const FINDINGS_MS = 60000;
 const FINDINGS_AFTER_EVENT_MS = 1400;
 const FETCH_TIMEOUT_MS = 15000;
 const FOCUSABLE = "a[href], button, [tabindex]";
+const LOCAL_TIME = new Intl.DateTimeFormat(undefined, {
+  year: "numeric", month: "short", day: "numeric",
+  hour: "2-digit", minute: "2-digit", second: "2-digit", timeZoneName: "short",
+});
 
 const one = (selector, root = document) => root.querySelector(selector);
 const all = (selector, root = document) => [...root.querySelectorAll(selector)];
@@ -24,7 +28,15 @@ async function fetchPage(url) {
 }
 
 async function parse(response) {
-  return new DOMParser().parseFromString(await response.text(), "text/html");
+  return localise(new DOMParser().parseFromString(await response.text(), "text/html"));
+}
+
+/** Puts the times of a page into the reader's zone. */
+function localise(page) {
+  const text = (ms) => (Number.isNaN(new Date(+ms).getTime()) ? "never" : LOCAL_TIME.format(+ms));
+  for (const time of all("[data-text-ms]", page)) time.textContent = text(time.dataset.textMs);
+  for (const time of all("[data-title-ms]", page)) time.title = text(time.dataset.titleMs);
+  return page;
 }
 
 /** Whether the person is typing or selecting in an element, so that it must not be replaced. */
@@ -193,6 +205,7 @@ document.addEventListener("click", async (event) => {
   }
 });
 
+localise(document);
 for (const path of all("[data-path]")) path.prepend(location.origin);
 document.addEventListener("visibilitychange", tick);
 setInterval(tick, TICK_MS);

@@ -34,6 +34,11 @@ impl<const N: usize> From<[(&str, String); N]> for Fields {
 }
 
 impl Fields {
+    /// Appends a field, also if there is one of this name.
+    pub fn add(&mut self, name: &str, value: &str) {
+        self.0.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Decodes `application/x-www-form-urlencoded`.
     pub fn parse(encoded: &[u8]) -> Result<Self, FormError> {
         let pairs = form_urlencoded::parse(encoded).into_owned();

@@ -51,9 +51,11 @@ evergate_catalog::limits! {
 /// The path of a call, without its name.
 const PREFIX: &str = "/api/v1/";
 
-/// The calls that are for the console itself. The member allows them without a role, and one of
-/// them returns a private key.
-const HIDDEN: [&str; 5] = [
+/// The calls that are not served. The member refuses the first two on the console's socket. The
+/// others are for the console itself: they need no role, and one of them returns a private key.
+const HIDDEN: [&str; 7] = [
+    "AddMember",
+    "Backup",
     "BeginProviderSignIn",
     "FinishProviderSignIn",
     "ListProviders",

@@ -2,6 +2,7 @@
 
 use super::{
     Console, Page, all,
+    command::Command,
     confirmation::{Confirmation, Handout},
     failure::Problems,
     fields::Fields,
@@ -22,7 +23,7 @@ const SESSIONS: &str = "/cluster/sessions";
 
 pub(super) fn routes() -> Router<Console> {
     Router::new()
-        .route("/cluster/audit", get(audit))
+        .route("/audit", get(audit))
         .route(SESSIONS, get(page).post(grant))
         .route(
             "/cluster/sessions/{name}/revoke",
@@ -133,19 +134,26 @@ async fn grant(Submitted(visit, form): Submitted) -> Page {
         true => "This link signs in once, at the console of any member",
         false => "This token works for the API, and for signing in to the console",
     };
+    let command = Command::new(if is_link {
+        "console link --name"
+    } else {
+        "token create"
+    });
     let handout = Handout {
         visit: &visit,
         title,
-        usage: format!("{usage}. It expires at {}.", show::moment(expires_at_ms)),
+        usage: format!("{usage}. It expires {}.", show::relative(expires_at_ms)),
         secret,
         is_path: is_link,
-        warnings: Vec::new(),
         back: SESSIONS,
+        command: command
+            .word(form.get("name"))
+            .option("--role", form.get("role")),
     };
     handout.show()
 }
 
-fn ask(visit: &Visit, question: String, effect: &str) -> Page {
+fn ask(visit: &Visit, question: String, effect: &str, command: Command) -> Page {
     visit.needs(Role::Administrator)?;
     let effect = effect.to_owned();
     let back = SESSIONS.to_owned();
@@ -155,13 +163,19 @@ fn ask(visit: &Visit, question: String, effect: &str) -> Page {
         effect,
         button: "Revoke",
         back,
+        command,
     }
     .show()
 }
 
 async fn ask_to_sign_out(visit: Visit, Path(name): Path<String>) -> Page {
     let effect = "All sessions and unused links under this name end, at every member.";
-    ask(&visit, format!("Revoke the sessions of {name}?"), effect)
+    ask(
+        &visit,
+        format!("Revoke the sessions of {name}?"),
+        effect,
+        Command::new("console revoke").word(&name),
+    )
 }
 
 async fn sign_out(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
@@ -174,7 +188,12 @@ async fn sign_out(Path(name): Path<String>, Submitted(visit, _): Submitted) -> P
 
 async fn ask_to_revoke(visit: Visit, Path(name): Path<String>) -> Page {
     let effect = "The token ends, and with it the tokens and sessions that were made with it.";
-    ask(&visit, format!("Revoke the token {name}?"), effect)
+    ask(
+        &visit,
+        format!("Revoke the token {name}?"),
+        effect,
+        Command::new("token revoke").word(&name),
+    )
 }
 
 async fn revoke(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {

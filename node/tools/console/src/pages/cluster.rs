@@ -1,9 +1,11 @@
-//! Members, virtual gateways and certificates.
+//! Members, virtual gateways, their takeovers, and certificates.
 
 use super::{
     Console, Page, all,
-    confirmation::{Confirmation, Handout},
-    one, show,
+    command::Command,
+    confirmation::Confirmation,
+    one, replacement, show,
+    takeovers::Timeline,
     visit::{Submitted, Visit, done},
 };
 use askama::Template;
@@ -13,15 +15,18 @@ use axum::{
     routing::{get, post},
 };
 use evergate_proto::admin::{
-    AddMemberRequest, Certificate, ClusterGateway, DrainMemberRequest, GetTopologyRequest,
-    ListCertificatesRequest, ListGatewaysRequest, ListMembersRequest, Member, MemberStage,
+    Certificate, ClusterGateway, DrainMemberRequest, GetTopologyRequest, ListCertificatesRequest,
+    ListGatewaysRequest, ListMembersRequest, ListTakeoversRequest, Member, MemberStage,
     MoveGatewayRequest, RemoveMemberRequest, RenewCertificateRequest, Role,
 };
+
+/// Takeovers on the page.
+const TAKEOVERS: u32 = 20;
 
 pub(super) fn routes() -> Router<Console> {
     Router::new()
         .route("/cluster", get(page))
-        .route("/cluster/members", post(invite))
+        .route("/cluster/members/{name}/replace", get(replacement::page))
         .route("/cluster/members/{name}/drain", post(drain))
         .route(
             "/cluster/members/{name}/remove",
@@ -38,6 +43,7 @@ struct Cluster<'a> {
     members: Vec<Member>,
     silent: Vec<String>,
     gateways: Vec<ClusterGateway>,
+    timelines: Vec<Timeline>,
 }
 
 impl Cluster<'_> {
@@ -58,38 +64,22 @@ impl Cluster<'_> {
 }
 
 async fn page(visit: Visit) -> Page {
-    let (members, gateways, topology) = tokio::try_join!(
+    let latest = ListTakeoversRequest {
+        page_size: TAKEOVERS,
+    };
+    let (members, gateways, topology, takeovers) = tokio::try_join!(
         async { one(visit.api().list_members(ListMembersRequest {})).await },
         async { one(visit.api().list_gateways(ListGatewaysRequest {})).await },
         async { one(visit.api().get_topology(GetTopologyRequest {})).await },
+        async { one(visit.api().list_takeovers(latest)).await },
     )?;
     visit.render(&Cluster {
         visit: &visit,
         members: members.members,
         silent: topology.silent,
         gateways: gateways.gateways,
+        timelines: takeovers.takeovers.into_iter().map(Timeline::new).collect(),
     })
-}
-
-async fn invite(Submitted(visit, form): Submitted) -> Page {
-    let request = AddMemberRequest {
-        arbiter: form.has("arbiter"),
-        ..AddMemberRequest::default()
-    };
-    let arbiter = if request.arbiter { " --arbiter" } else { "" };
-    let added = one(visit.api().add_member(request)).await?;
-    let handout = Handout {
-        visit: &visit,
-        title: "Add a member".to_owned(),
-        usage: "Install Evergate on the new host, and run this there within an hour. The token \
-                works once."
-            .to_owned(),
-        secret: format!("sudo evergate join{arbiter} {}", added.token),
-        is_path: false,
-        warnings: added.warnings,
-        back: "/cluster",
-    };
-    handout.show()
 }
 
 async fn drain(Path(member): Path<String>, Submitted(visit, form): Submitted) -> Page {
@@ -125,6 +115,7 @@ async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
         ),
         button: "Remove",
         back: "/cluster".to_owned(),
+        command: Command::new("member remove").word(&name),
     };
     confirmation.show()
 }

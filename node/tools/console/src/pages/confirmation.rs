@@ -1,6 +1,6 @@
-//! The question before an action that ends tunnels, and the page that shows a new secret once.
+//! The question before an action on access, and the page that shows a new secret once.
 
-use super::{Page, show, visit::Visit};
+use super::{Page, command::Command, show, visit::Visit};
 use askama::Template;
 
 /// Asks before an action. The answer is a POST to the same path.
@@ -14,6 +14,7 @@ pub(super) struct Confirmation<'a> {
     pub(super) button: &'static str,
     /// The page to return to without acting.
     pub(super) back: String,
+    pub(super) command: Command,
 }
 
 impl Confirmation<'_> {
@@ -33,8 +34,8 @@ pub(super) struct Handout<'a> {
     pub(super) secret: String,
     /// Whether the secret is a path, which the script completes to an address of this console.
     pub(super) is_path: bool,
-    pub(super) warnings: Vec<String>,
     pub(super) back: &'static str,
+    pub(super) command: Command,
 }
 
 impl Handout<'_> {

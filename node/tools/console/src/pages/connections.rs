@@ -1,8 +1,8 @@
-//! Configured connections: whether they are up, and why not.
+//! The page of a site or of a connection for remote access: whether it is up, and why not.
 
 use super::{
     Console, Failure, Page, all, one,
-    paging::{PAGE_SIZE, Paged},
+    paging::Paged,
     show, tunnels,
     visit::{Submitted, Visit, done},
 };
@@ -24,7 +24,6 @@ const INITIATE_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) fn routes() -> Router<Console> {
     Router::new()
-        .route("/connections", get(list))
         .route("/connections/{name}", get(page))
         .route("/connections/{name}/initiate", post(initiate))
 }
@@ -33,8 +32,23 @@ pub(super) fn path_of(name: &str) -> String {
     format!("/connections/{}", show::encoded(name))
 }
 
+fn has_outage(connection: &Connection) -> bool {
+    connection.observed.as_ref().is_some_and(|seen| seen.outage)
+}
+
+fn is_up_without_traffic(connection: &Connection) -> bool {
+    has_outage(connection) && connection.state() == TunnelState::Up
+}
+
+/// The networks of a site that its open tunnel does not carry, between commas.
+fn uncarried(connection: &Connection) -> String {
+    let site = connection.site.as_ref();
+    site.map(|site| site.uncarried_networks.join(", "))
+        .unwrap_or_default()
+}
+
 /// The latest reason why a connection is not up; empty if nothing has failed.
-fn failure(connection: &Connection) -> &str {
+pub(super) fn failure(connection: &Connection) -> &str {
     let explained = connection.explanation.as_ref().map(|failure| &failure.text);
     let mut attempts = connection
         .children
@@ -46,7 +60,7 @@ fn failure(connection: &Connection) -> &str {
     let outage = connection
         .observed
         .as_ref()
-        .filter(|seen| seen.outage && is_up);
+        .filter(|_| is_up_without_traffic(connection));
     let text = outage
         .map(|seen| &seen.text)
         .or(explained)
@@ -55,18 +69,27 @@ fn failure(connection: &Connection) -> &str {
         .map_or("", |text| text)
 }
 
-fn state(connection: &Connection) -> show::Badge {
+pub(super) fn state(connection: &Connection) -> show::Badge {
     let children = &connection.children;
     let carries_nothing = !children.is_empty() && children.iter().all(|child| child.child_sas == 0);
     match connection.state() {
         TunnelState::Up if carries_nothing => show::Badge {
-            text: "No Child SA",
+            text: "No network agreed",
             tone: "bad",
         },
-        state
-            if state == TunnelState::Up
-                || connection.observed.as_ref().is_some_and(|seen| seen.outage) =>
+        TunnelState::Up
+            if !uncarried(connection).is_empty() && !is_up_without_traffic(connection) =>
         {
+            show::Badge {
+                text: "Partly up",
+                tone: "warn",
+            }
+        }
+        TunnelState::Down if connection.remote_access && !has_outage(connection) => show::Badge {
+            text: "Nobody is connected",
+            tone: "plain",
+        },
+        state if state == TunnelState::Up || has_outage(connection) => {
             show::observed(connection.observed.as_ref())
         }
         state => show::tunnel_state(state, !failure(connection).is_empty()),
@@ -74,37 +97,37 @@ fn state(connection: &Connection) -> show::Badge {
 }
 
 /// The addresses of the other end.
-fn peer(connection: &Connection) -> &str {
+pub(super) fn peer(connection: &Connection) -> &str {
     let addresses = connection.settings.get("remote_addrs");
     addresses
         .filter(|text| !text.is_empty())
         .map_or("any", |text| text)
 }
 
-#[derive(Template)]
-#[template(path = "connections.html")]
-struct List<'a> {
-    visit: &'a Visit,
-    connections: Paged<Connection>,
+/// A setting of each child, between commas.
+pub(super) fn of_children(connection: &Connection, key: &str) -> String {
+    let all = connection
+        .children
+        .iter()
+        .filter_map(|child| child.settings.get(key));
+    Vec::from_iter(all.map(String::as_str)).join(", ")
 }
 
-async fn list(visit: Visit) -> Page {
-    let state = format!("TUNNEL_STATE_{}", visit.query.get("state").to_uppercase());
+/// The networks behind the other end.
+pub(super) fn remote_networks(connection: &Connection) -> String {
+    match &connection.site {
+        Some(site) => site.remote_networks.join(", "),
+        None => of_children(connection, "remote_ts"),
+    }
+}
+
+pub(super) async fn find(visit: &Visit, name: &str) -> Result<Connection, Failure> {
     let request = ListConnectionsRequest {
-        search: visit.query.get("search").to_owned(),
-        state: TunnelState::from_str_name(&state)
-            .unwrap_or_default()
-            .into(),
-        page_size: PAGE_SIZE,
-        after: visit.query.optional("after"),
+        name: Some(name.to_owned()),
         ..ListConnectionsRequest::default()
     };
-    let rows = all(visit.api().list_connections(request)).await?;
-    let connections = Paged::new(&visit, rows, |connection| connection.name.clone());
-    visit.render(&List {
-        visit: &visit,
-        connections,
-    })
+    let found = all(visit.api().list_connections(request)).await?.pop();
+    found.ok_or_else(|| Failure::not_found("There is no such connection."))
 }
 
 #[derive(Template)]
@@ -116,15 +139,12 @@ struct Detail<'a> {
     events: Vec<Event>,
 }
 
-async fn page(visit: Visit, Path(name): Path<String>) -> Page {
+async fn page(mut visit: Visit, Path(name): Path<String>) -> Page {
     let only = || Some(name.clone());
-    let request = ListConnectionsRequest {
-        name: only(),
-        ..ListConnectionsRequest::default()
-    };
-    let connection = all(visit.api().list_connections(request)).await?.pop();
-    let connection =
-        connection.ok_or_else(|| Failure::not_found("There is no such connection."))?;
+    let connection = find(&visit, &name).await?;
+    if connection.remote_access {
+        visit.section = "/people";
+    }
     let filter = ListSasRequest {
         connection: only(),
         ..ListSasRequest::default()
@@ -154,6 +174,9 @@ async fn initiate(Path(name): Path<String>, Submitted(visit, form): Submitted) -
         Ok(_) => "The tunnel is up.",
         Err(status) if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) => {
             "The peer has not answered yet. The attempt goes on."
+        }
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            &format!("The tunnel has not come up: {}", status.message())
         }
         Err(status) => return Err(status.into()),
     };

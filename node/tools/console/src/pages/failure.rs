@@ -147,9 +147,11 @@ impl Problems {
         Ok(problems)
     }
 
-    /// As [`Self::of`], for a form whose fields have the names that the API has.
+    /// As [`Self::of`], for a form whose fields have the names that the API has, or those of
+    /// an entry's keys.
     pub(super) fn among(status: Status, names: &[&str]) -> Result<Self, Failure> {
-        Self::of(status, |field| {
+        Self::of(status, |key| {
+            let field = key.rsplit('.').next()?;
             names.contains(&field).then(|| field.to_owned())
         })
     }

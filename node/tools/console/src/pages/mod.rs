@@ -4,20 +4,27 @@
 //! Templates escape every value, and none marks a value as safe.
 
 mod access;
+mod activity;
 mod assets;
 mod cluster;
+mod command;
 mod configuration;
 mod confirmation;
 mod connections;
+mod entry;
 mod failure;
 mod live;
+mod oidc;
 mod overview;
 mod paging;
-mod people;
-mod providers;
+mod remote_access;
+mod replacement;
+mod review;
 mod show;
 mod sign_in;
+mod sites;
 mod takeovers;
+mod task;
 mod trace;
 mod tunnels;
 mod visit;
@@ -49,14 +56,15 @@ pub(crate) fn routes(member: Member, demo: Option<DemoAction>) -> Router {
         .route("/", get(overview::page))
         .route("/findings", get(overview::findings))
         .route("/trace", get(trace::page))
-        .route("/takeovers", get(takeovers::page))
+        .route("/activity", get(activity::page))
         .route("/live", get(live::events))
         .route("/assets/{name}", get(assets::file))
         .merge(sign_in::routes())
-        .merge(providers::routes())
+        .merge(oidc::routes())
         .merge(tunnels::routes())
         .merge(connections::routes())
-        .merge(people::routes())
+        .merge(sites::routes())
+        .merge(remote_access::routes())
         .merge(configuration::routes())
         .merge(cluster::routes())
         .merge(access::routes());

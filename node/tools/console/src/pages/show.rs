@@ -1,4 +1,5 @@
-//! Numbers, times and states in words. Times are in UTC, like those of the log.
+//! Numbers, times and states in words. Times are in UTC; the script puts them into the reader's
+//! zone.
 
 use evergate_proto::admin::{
     Certificate, ChangeKind, ChildSaState, IkePhase, IkeSa, Member, MemberStage, Observation, Role,
@@ -23,6 +24,33 @@ pub(super) fn warning(text: &str) -> String {
         text.split_once("warning: ")
             .map_or(text, |(_, message)| message),
     )
+}
+
+/// A caller of the API, as the history and the audit log name one, in everyday words.
+pub(super) fn author(caller: &str) -> String {
+    match caller.split_once(' ') {
+        Some(("person", name)) => name.to_owned(),
+        Some(("token", name)) => format!("API token {name}"),
+        Some(("uid", "0")) => "root, at a terminal".to_owned(),
+        Some(("uid", number)) => format!("user {number}, at a terminal"),
+        _ => caller.to_owned(),
+    }
+}
+
+/// The product that a device's profile is for.
+pub(super) fn device_kind(format: &str) -> &str {
+    match format {
+        "apple" => "Apple",
+        "android" => "Android",
+        "windows" => "Windows",
+        "networkmanager" | "strongswan" => "Linux",
+        other => other,
+    }
+}
+
+/// All values of a form's field, between commas.
+pub(super) fn listed(form: &super::fields::Fields, name: &str) -> String {
+    Vec::from_iter(form.all(name).map(str::trim)).join(", ")
 }
 
 pub(super) fn ike_spi(spi: impl Number) -> String {

@@ -1,8 +1,6 @@
 //! Takeovers, each as a timeline of its phases.
 
-use super::{Page, one, show, visit::Visit};
-use askama::Template;
-use evergate_proto::admin::{ListTakeoversRequest, Takeover, TakeoverPhase};
+use evergate_proto::admin::{Takeover, TakeoverPhase};
 
 /// The width of the shortest bar, in percent.
 const LEAST_WIDTH: f64 = 0.6;
@@ -37,20 +35,4 @@ impl Timeline {
             bars: phases.into_iter().map(bar).collect(),
         }
     }
-}
-
-#[derive(Template)]
-#[template(path = "takeovers.html")]
-struct Takeovers<'a> {
-    visit: &'a Visit,
-    timelines: Vec<Timeline>,
-}
-
-pub(super) async fn page(visit: Visit) -> Page {
-    let listed = one(visit.api().list_takeovers(ListTakeoversRequest::default())).await?;
-    let timelines = listed.takeovers.into_iter().map(Timeline::new).collect();
-    visit.render(&Takeovers {
-        visit: &visit,
-        timelines,
-    })
 }

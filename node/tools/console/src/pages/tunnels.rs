@@ -2,6 +2,7 @@
 
 use super::{
     Console, Failure, Page, all,
+    command::Command,
     confirmation::Confirmation,
     one,
     paging::{PAGE_SIZE, Paged},
@@ -197,6 +198,7 @@ async fn ask_to_terminate(visit: Visit, Path(spi): Path<String>) -> Page {
         effect: "Its packets stop within a second. The peer may connect again.".to_owned(),
         button: "Terminate",
         back: path_of(sa.id),
+        command: Command::new(&format!("terminate --ike 0x{}", show::ike_spi(sa.id))),
     };
     confirmation.show()
 }

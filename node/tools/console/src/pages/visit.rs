@@ -9,7 +9,11 @@ use crate::{
 use askama::Template;
 use axum::{
     extract::{FromRequest, FromRequestParts, Request},
-    http::{Extensions, StatusCode, header::SET_COOKIE, request::Parts},
+    http::{
+        Extensions, StatusCode,
+        header::{HOST, SET_COOKIE},
+        request::Parts,
+    },
     response::{AppendHeaders, Html, IntoResponse, Redirect},
 };
 use evergate_proto::admin::{
@@ -42,13 +46,36 @@ impl Console {
     }
 }
 
+/// The host and port that a request is for.
+pub(super) fn host_of(head: &Parts) -> Option<&str> {
+    let header = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    head.uri.authority().map(|own| own.as_str()).or(header)
+}
+
+/// The entry of the navigation that a path belongs to, by the path of that entry.
+fn section_of(path: &str) -> &'static str {
+    match path.split('/').nth(1).unwrap_or_default() {
+        "sites" | "connections" => "/sites",
+        "people" | "users" | "devices" | "rules" | "remote-access" | "providers" | "oidc" => {
+            "/people"
+        }
+        "cluster" => "/cluster",
+        "activity" | "tunnels" | "revisions" | "audit" => "/activity",
+        "configuration" => "/configuration",
+        _ => "/",
+    }
+}
+
 /// A request of somebody who is signed in, with what the frame of every page shows.
 pub(super) struct Visit {
     api: Api,
     key: SessionKey,
     pub(super) caller: GetCallerResponse,
     pub(super) status: GetStatusResponse,
+    pub(super) host: String,
     pub(super) path: String,
+    /// The path of the navigation's entry that the page belongs to.
+    pub(super) section: &'static str,
     pub(super) query: Fields,
     pub(super) notice: Option<String>,
     pub(super) is_demo: bool,
@@ -68,7 +95,9 @@ impl FromRequestParts<Console> for Visit {
             key: SessionKey::new(&token),
             caller,
             status,
+            host: host_of(parts).unwrap_or_default().to_owned(),
             path: parts.uri.path().to_owned(),
+            section: section_of(parts.uri.path()),
             query: Fields::parse(parts.uri.query().unwrap_or_default().as_bytes())?,
             notice: cookie(&parts.headers, NOTICE).filter(|_| !is_refresh),
             is_demo: console.demo.is_some(),
@@ -80,25 +109,6 @@ impl Visit {
     /// A client whose calls are made as this person.
     pub(super) fn api(&self) -> Api {
         self.api.clone()
-    }
-
-    /// The person's name, without the kind of credential before it.
-    pub(super) fn name(&self) -> &str {
-        self.caller
-            .name
-            .strip_prefix("person ")
-            .unwrap_or(&self.caller.name)
-    }
-
-    /// The entry of the navigation that the page belongs to.
-    pub(super) fn section(&self) -> &str {
-        match self.path.split('/').nth(1).unwrap_or_default() {
-            "" | "findings" => "overview",
-            "sites" => "connections",
-            "users" => "people",
-            "revisions" => "configuration",
-            section => section,
-        }
     }
 
     pub(super) fn operates(&self) -> bool {

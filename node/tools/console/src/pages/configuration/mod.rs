@@ -1,10 +1,8 @@
-//! The policy: its resources, new sites, and its versions. Every change passes a review.
+//! The policy: the generated forms for all its tables, and its versions.
 
 mod editor;
 mod resources;
-mod review;
 mod revisions;
-mod sites;
 
 use super::Console;
 use axum::{
@@ -25,9 +23,6 @@ pub(super) fn routes() -> Router<Console> {
             get(resources::edit_form).post(resources::update),
         )
         .route("/configuration/{kind}/remove", post(resources::remove))
-        .route("/sites/new", get(sites::form).post(sites::add))
-        .route("/connections/{name}/other-end", get(sites::other_end))
-        .route("/connections/{name}/remove", post(sites::remove))
         .route("/revisions", get(revisions::list))
         .route("/revisions/confirm", post(revisions::confirm))
         .route(

@@ -1,57 +1,52 @@
 //! The resources of the policy: a list for each kind, and the form that changes one.
 
-use super::{
-    editor::{Control, Editor},
-    review::{self, Change, Review, Step},
-};
+use super::editor::{Control, Editor};
 use crate::pages::{
     Failure, Page, all,
+    entry::{self, Entry, text_of},
     failure::Problems,
     fields::Fields,
     one,
     paging::{PAGE_SIZE, Paged},
+    review::{self, Review, Step},
     show,
     visit::{Submitted, Visit},
 };
 use askama::Template;
 use axum::extract::Path;
 use evergate_proto::admin::{
-    ApplyConfigResponse, ChangeOptions, CreateResourceRequest, DeleteResourceRequest,
     GetResourceRequest, GetSchemaRequest, ListResourcesRequest, Resource, ResourceView, Role,
-    Settings, UpdateResourceRequest, settings::Text,
 };
 use toml::Table;
-use tonic::Status;
 
 /// A table of the policy.
 #[derive(Clone, Copy)]
 struct Kind {
     key: &'static str,
-    title: &'static str,
     noun: &'static str,
 }
 
-const fn kind(key: &'static str, title: &'static str, noun: &'static str) -> Kind {
-    Kind { key, title, noun }
+const fn kind(key: &'static str, noun: &'static str) -> Kind {
+    Kind { key, noun }
 }
 
 const KINDS: [Kind; 16] = [
-    kind("connections", "Connections", "connection"),
-    kind("secrets", "Secrets", "secret"),
-    kind("pools", "Pools", "pool"),
-    kind("gateways", "Gateways", "gateway"),
-    kind("users", "Users", "user"),
-    kind("access", "Access rules", "access rule"),
-    kind("quotas", "Quotas", "quota"),
-    kind("portal", "Portal", "portal"),
-    kind("oidc", "OIDC", "OIDC provider"),
-    kind("radius", "RADIUS", "RADIUS group"),
-    kind("authorities", "Authorities", "authority"),
-    kind("acme", "ACME", "ACME certificate"),
-    kind("ppks", "PPKs", "PPK"),
-    kind("interfaces", "Interfaces", "interface"),
-    kind("alerts", "Alerts", "webhook"),
-    kind("retransmit", "Retransmission", "retransmission"),
+    kind("connections", "connection"),
+    kind("secrets", "secret"),
+    kind("pools", "pool"),
+    kind("gateways", "gateway"),
+    kind("users", "user"),
+    kind("access", "access rule"),
+    kind("quotas", "quota"),
+    kind("portal", "portal"),
+    kind("oidc", "OIDC provider"),
+    kind("radius", "RADIUS group"),
+    kind("authorities", "authority"),
+    kind("acme", "ACME certificate"),
+    kind("ppks", "PPK"),
+    kind("interfaces", "interface"),
+    kind("alerts", "webhook"),
+    kind("retransmit", "retransmission"),
 ];
 
 impl Kind {
@@ -83,18 +78,6 @@ impl Kind {
         entry
             .cloned()
             .ok_or_else(|| Failure::internal("The member's schema lacks this table."))
-    }
-}
-
-/// A resource's settings in TOML. Secrets and files appear as references.
-fn text_of(resource: &Resource) -> &str {
-    match resource
-        .settings
-        .as_ref()
-        .and_then(|settings| settings.text.as_ref())
-    {
-        Some(Text::Toml(text) | Text::Json(text)) => text.trim(),
-        None => "",
     }
 }
 
@@ -201,53 +184,26 @@ impl<'a> ResourceForm<'a> {
         self.visit.render_as(self.editor.problems.status(), self)
     }
 
-    async fn call(&self, options: ChangeOptions) -> Result<ApplyConfigResponse, Status> {
-        let kind = self.kind.key.to_owned();
-        let name = self.name.clone();
-        let settings = Some(Settings {
-            text: Some(Text::Toml(self.editor.settings.to_string())),
-        });
-        let files = self.editor.files.clone();
-        let before = String::new();
-        let options = Some(options);
-        if self.version.is_none() {
-            let request = CreateResourceRequest {
-                kind,
-                name,
-                settings,
-                files,
-                before,
-                options,
-            };
-            return one(self.visit.api().create_resource(request)).await;
-        }
-        let keys = self.editor.keys.clone();
-        // With settings and without keys, the call would replace all keys.
-        let settings = settings.filter(|_| !keys.is_empty());
-        let request = UpdateResourceRequest {
-            kind,
-            name,
-            settings,
-            files,
-            before,
-            options,
-            keys,
-        };
-        one(self.visit.api().update_resource(request)).await
-    }
-
     async fn submit(mut self, form: &Fields) -> Page {
         if form.has("extend") || !self.editor.problems.is_empty() {
             return self.show();
         }
-        let status = match self.call(review::dry_run()).await {
+        let change = Entry {
+            kind: self.kind.key,
+            name: self.name.clone(),
+            is_new: self.version.is_none(),
+            keys: self.editor.keys.clone(),
+            settings: self.editor.settings.clone(),
+            files: self.editor.files.clone(),
+        };
+        let status = match change.call(self.visit, review::dry_run()).await {
             Err(status) => status,
             Ok(effect) => match review::next(self.visit, form, effect) {
                 Step::Review(review) => {
                     self.review = Some(review);
                     return self.show();
                 }
-                Step::Apply(options) => match self.call(options).await {
+                Step::Apply(options) => match change.call(self.visit, options).await {
                     Ok(change) => return review::applied(&self.kind.path(), &change),
                     Err(status) => status,
                 },
@@ -286,24 +242,5 @@ pub(super) async fn update(Path(kind): Path<String>, Submitted(visit, form): Sub
 
 pub(super) async fn remove(Path(kind): Path<String>, Submitted(visit, form): Submitted) -> Page {
     let kind = Kind::named(&kind)?;
-    let name = form.get("name");
-    let change = Change {
-        visit: &visit,
-        form: &form,
-        title: format!("Remove the {} {name}", kind.noun),
-        back: kind.path(),
-        review: None,
-    };
-    let call = |options: ChangeOptions| {
-        let kind = kind.key.to_owned();
-        let name = name.to_owned();
-        let request = DeleteResourceRequest {
-            kind,
-            name,
-            options: Some(options),
-        };
-        let mut api = visit.api();
-        async move { one(api.delete_resource(request)).await }
-    };
-    change.carry_out(&kind.path(), call).await
+    entry::remove(&visit, &form, (kind.key, kind.noun), &kind.path()).await
 }

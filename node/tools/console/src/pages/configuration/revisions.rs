@@ -1,8 +1,11 @@
 //! The versions of the policy: what each has changed, and the way back to one.
 
-use super::review::Change;
 use crate::pages::{
-    Failure, Page, one, show,
+    Failure, Page,
+    command::Command,
+    one,
+    review::Change,
+    show,
     visit::{Submitted, Visit, done},
 };
 use askama::Template;
@@ -94,7 +97,8 @@ pub(super) async fn roll_back(
         let mut api = visit.api();
         async move { one(api.roll_back_config(request)).await }
     };
-    change.carry_out("/revisions", call).await
+    let command = Command::new(&format!("config rollback {version}"));
+    change.carry_out("/revisions", command, call).await
 }
 
 /// Keeps a change that is on trial.

@@ -4,7 +4,7 @@ mod chart;
 mod drawing;
 
 use super::{
-    Console, Failure, Page, one, show,
+    Console, Failure, Page, all, connections, one, remote_access, show,
     takeovers::Timeline,
     visit::{Submitted, Visit, done},
 };
@@ -13,13 +13,16 @@ use axum::extract::State;
 use chart::Chart;
 use drawing::Drawing;
 use evergate_proto::admin::{
-    Alert, DiagnoseRequest, DiagnoseResponse, GetHistoryRequest, GetTopologyRequest,
-    ListAlertsRequest, ListGatewaysRequest, ListMembersRequest, ListTakeoversRequest,
-    SinglePointOfFailure, TrafficSummary,
+    Alert, Connection, DiagnoseRequest, DiagnoseResponse, GetHistoryRequest, GetTopologyRequest,
+    ListAlertsRequest, ListConnectionsRequest, ListGatewaysRequest, ListMembersRequest,
+    ListTakeoversRequest, SinglePointOfFailure, TrafficSummary,
 };
 
 /// Takeovers that are marked in the charts.
 const MARKED_TAKEOVERS: u32 = 20;
+
+/// Sites that are listed as down.
+const DOWN_SITES: usize = 8;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
@@ -31,20 +34,31 @@ struct Overview<'a> {
     traffic: TrafficSummary,
     weak_points: Vec<SinglePointOfFailure>,
     latest: Option<Timeline>,
+    /// One more than is shown, if there are so many.
+    down: Vec<Connection>,
+    devices_to_approve: u64,
 }
 
 pub(super) async fn page(visit: Visit) -> Page {
     let latest = ListTakeoversRequest {
         page_size: MARKED_TAKEOVERS,
     };
-    let (history, topology, members, gateways, alerts, takeovers) = tokio::try_join!(
+    let not_working = ListConnectionsRequest {
+        remote_access: Some(false),
+        not_working: true,
+        page_size: u32::try_from(DOWN_SITES + 1).unwrap_or(0),
+        ..ListConnectionsRequest::default()
+    };
+    let (history, topology, members, gateways, alerts, takeovers, down) = tokio::try_join!(
         async { one(visit.api().get_history(GetHistoryRequest {})).await },
         async { one(visit.api().get_topology(GetTopologyRequest {})).await },
         async { one(visit.api().list_members(ListMembersRequest {})).await },
         async { one(visit.api().list_gateways(ListGatewaysRequest {})).await },
         async { one(visit.api().list_alerts(ListAlertsRequest {})).await },
         async { one(visit.api().list_takeovers(latest)).await },
+        async { all(visit.api().list_connections(not_working)).await },
     )?;
+    let people = remote_access::state(&visit).await?;
     let marks = Vec::from_iter(takeovers.takeovers.iter().map(|takeover| takeover.began_ms));
     visit.render(&Overview {
         visit: &visit,
@@ -54,6 +68,8 @@ pub(super) async fn page(visit: Visit) -> Page {
         traffic: alerts.traffic.unwrap_or_default(),
         weak_points: topology.single_points_of_failure,
         latest: takeovers.takeovers.into_iter().next().map(Timeline::new),
+        down,
+        devices_to_approve: people.devices_awaiting_approval,
     })
 }
 

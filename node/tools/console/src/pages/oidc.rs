@@ -4,16 +4,13 @@
 use super::{
     Console, Failure, Page,
     fields::Fields,
-    one, show, sign_in,
-    visit::{cookie, set_cookie},
+    one, remote_access, show, sign_in,
+    visit::{Visit, cookie, host_of, set_cookie},
 };
 use axum::{
     Router,
-    extract::{Request, State},
-    http::{
-        StatusCode,
-        header::{HOST, SET_COOKIE},
-    },
+    extract::{FromRequestParts, Request, State},
+    http::{StatusCode, header::SET_COOKIE},
     response::{AppendHeaders, IntoResponse, Redirect},
     routing::get,
 };
@@ -25,7 +22,7 @@ use tonic::Code;
 const TRANSACTION: &str = "__Host-evergate-console-oidc";
 
 /// The lifetime of a transaction, in seconds.
-const TRANSACTION_SECONDS: u64 = 600;
+pub(super) const TRANSACTION_SECONDS: u64 = 600;
 
 const CALLBACK: &str = "/oidc/callback";
 
@@ -36,28 +33,37 @@ pub(super) fn routes() -> Router<Console> {
 }
 
 /// A forged `Host` gains nothing: the provider accepts only the redirect URIs that it knows.
+pub(super) fn redirect_uri(host: &str) -> String {
+    format!("https://{host}{CALLBACK}")
+}
+
 async fn start(State(console): State<Console>, request: Request) -> Page {
     let (head, _) = request.into_parts();
     let mut api = console.api(None, &head.extensions)?;
     let query = Fields::parse(head.uri.query().unwrap_or_default().as_bytes())?;
-    let header = head.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = head.uri.authority().map(|own| own.as_str()).or(header);
-    let host = host.ok_or_else(|| Failure::invalid("The request names no host."))?;
+    let host = host_of(&head).ok_or_else(|| Failure::invalid("The request names no host."))?;
     let wanted = BeginProviderSignInRequest {
         provider: query.get("provider").to_owned(),
-        redirect_uri: format!("https://{host}{CALLBACK}"),
+        redirect_uri: redirect_uri(host),
     };
     let begun = one(api.begin_provider_sign_in(wanted)).await?;
     let kept = set_cookie(TRANSACTION, &begun.transaction, TRANSACTION_SECONDS);
-    Ok(([(SET_COOKIE, kept)], Redirect::to(&begun.url)).into_response())
+    // A test that was never finished must not take the provider's answer.
+    let cookies = [kept, set_cookie(remote_access::TEST, "", 0)].map(|one| (SET_COOKIE, one));
+    Ok((AppendHeaders(cookies), Redirect::to(&begun.url)).into_response())
 }
 
 async fn callback(State(console): State<Console>, request: Request) -> Page {
-    let (head, _) = request.into_parts();
+    let (mut head, _) = request.into_parts();
+    let query = head.uri.query().unwrap_or_default().to_owned();
+    if let Some(kept) = cookie(&head.headers, remote_access::TEST) {
+        let visit = Visit::from_request_parts(&mut head, &console).await?;
+        return remote_access::finish_test(visit, &kept, query).await;
+    }
     let mut api = console.api(None, &head.extensions)?;
     let answer = FinishProviderSignInRequest {
         transaction: cookie(&head.headers, TRANSACTION).unwrap_or_default(),
-        query: head.uri.query().unwrap_or_default().to_owned(),
+        query,
     };
     let finished = one(api.finish_provider_sign_in(answer)).await;
     match finished {

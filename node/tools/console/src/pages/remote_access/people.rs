@@ -1,13 +1,16 @@
 //! The users of remote access.
 
-use super::{
+use super::group_choices;
+use crate::pages::{
     Console, Failure, Page, all,
+    command::Command,
     confirmation::{Confirmation, Handout},
-    failure::Problems,
     fields::Fields,
     one,
     paging::{PAGE_SIZE, Paged},
-    show, tunnels,
+    show,
+    task::Task,
+    tunnels,
     visit::{Submitted, Visit, done},
 };
 use askama::Template;
@@ -17,14 +20,19 @@ use axum::{
     routing::{get, post},
 };
 use evergate_proto::admin::{
-    self, AddUserRequest, EndSignInRequest, GetPersonRequest, IkeSa, InviteUserRequest,
-    ListSasRequest, ListUsersRequest, RemoveDeviceRequest, RemoveUserRequest, Replacement,
-    Restriction, Role, UpdateUserRequest, User,
+    self, AddUserRequest, AddressHolding, EndSignInRequest, GetPersonRequest, IkeSa,
+    InviteUserRequest, ListAddressHistoryRequest, ListSasRequest, ListUsersRequest, RemoteAccess,
+    RemoveUserRequest, Replacement, Restriction, Role, UpdateUserRequest, User,
 };
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// The fields of the form, which have the names of the API.
 const FIELDS: [&str; 4] = ["name", "password", "groups", "addresses"];
+
+const PEOPLE: (&str, &str) = ("/people", "People");
+
+/// Past connections on a person's page.
+const HISTORY: u32 = 20;
 
 pub(super) fn routes() -> Router<Console> {
     Router::new()
@@ -34,10 +42,6 @@ pub(super) fn routes() -> Router<Console> {
         .route("/people/{name}/edit", get(edit_form).post(update))
         .route("/people/{name}/invite", get(ask_to_invite).post(invite))
         .route("/people/{name}/sign-out", post(end_sign_in))
-        .route(
-            "/people/{name}/devices/{login}/remove",
-            get(ask_to_remove_device).post(remove_device),
-        )
         .route("/people/{name}/enable", post(enable))
         .route("/people/{name}/disable", get(ask_to_disable).post(disable))
         .route("/people/{name}/remove", get(ask_to_remove).post(remove))
@@ -47,7 +51,7 @@ fn path_of(name: &str) -> String {
     format!("/people/{}", show::encoded(name))
 }
 
-fn state(user: &User) -> show::Badge {
+fn user_state(user: &User) -> show::Badge {
     let (text, tone) = match user {
         User { removed: true, .. } => ("Removed", "plain"),
         User {
@@ -76,6 +80,7 @@ fn sign_in_state(account: &admin::Person) -> show::Badge {
 #[template(path = "people.html")]
 struct List<'a> {
     visit: &'a Visit,
+    state: RemoteAccess,
     users: Paged<User>,
 }
 
@@ -90,6 +95,7 @@ async fn list(visit: Visit) -> Page {
     let users = Paged::new(&visit, rows, |user| user.name.clone());
     visit.render(&List {
         visit: &visit,
+        state: super::state(&visit).await?,
         users,
     })
 }
@@ -120,13 +126,15 @@ struct Person<'a> {
     /// What the portal knows of the user.
     account: Option<admin::Person>,
     sas: Paged<IkeSa>,
+    /// Absent if the role may not see it.
+    history: Option<Vec<AddressHolding>>,
 }
 
 async fn page(visit: Visit, Path(name): Path<String>) -> Page {
     let (user, sas) = tokio::try_join!(find(&visit, &name), tunnels_of(&visit, &name))?;
     if user.is_none() && sas.rows.is_empty() {
         return Err(Failure::not_found(
-            "There is no such user, and no tunnel under this name.",
+            "There is no such person, and no tunnel under this name.",
         ));
     }
     let request = GetPersonRequest { name: name.clone() };
@@ -143,7 +151,17 @@ async fn page(visit: Visit, Path(name): Path<String>) -> Page {
         }
         Err(status) => return Err(status.into()),
     };
+    let request = ListAddressHistoryRequest {
+        user: Some(name.clone()),
+        page_size: HISTORY,
+        ..ListAddressHistoryRequest::default()
+    };
+    let history = match visit.operates() {
+        true => all(visit.api().list_address_history(request)).await.ok(),
+        false => None,
+    };
     visit.render(&Person {
+        history,
         visit: &visit,
         name: &name,
         account,
@@ -156,69 +174,83 @@ async fn page(visit: Visit, Path(name): Path<String>) -> Page {
 #[template(path = "person_form.html")]
 struct PersonForm<'a> {
     visit: &'a Visit,
-    /// The user that is changed; absent for a new one.
-    existing: Option<&'a str>,
-    form: &'a Fields,
-    problems: Problems,
+    task: Task<'a>,
+    state: RemoteAccess,
+    is_new: bool,
 }
 
-fn form_page(visit: &Visit, existing: Option<&str>, form: &Fields, problems: Problems) -> Page {
+/// Shows the form. `existing` is the user that is changed.
+async fn form_page(
+    visit: &Visit,
+    existing: Option<&str>,
+    form: &Fields,
+    failed: Option<Status>,
+) -> Page {
+    let state = super::state(visit).await?;
+    let mut task = match existing {
+        Some(name) => Task::new(&format!("Edit {name}"), (&path_of(name), name), form),
+        None if state.portal_url.is_empty() => Task::new("Add a person", PEOPLE, form),
+        None => Task::new("Invite somebody", PEOPLE, form),
+    };
+    task.outcome(failed.map_or(Ok(()), Err), &FIELDS)?;
+    let is_new = existing.is_none();
     visit.render_as(
-        problems.status(),
+        task.problems.status(),
         &PersonForm {
             visit,
-            existing,
-            form,
-            problems,
+            task,
+            state,
+            is_new,
         },
     )
 }
 
 async fn new_form(visit: Visit) -> Page {
     visit.needs(Role::Administrator)?;
-    form_page(&visit, None, &Fields::default(), Problems::default())
+    form_page(&visit, None, &Fields::default(), None).await
 }
 
 async fn edit_form(visit: Visit, Path(name): Path<String>) -> Page {
     visit.needs(Role::Administrator)?;
     let user = find(&visit, &name).await?;
-    let user = user.ok_or_else(|| Failure::not_found("There is no such user."))?;
-    let form = [
-        ("groups", user.groups.join(", ")),
-        ("addresses", user.addresses.join(", ")),
-    ];
-    form_page(
-        &visit,
-        Some(&name),
-        &Fields::from(form),
-        Problems::default(),
-    )
+    let user = user.ok_or_else(|| Failure::not_found("There is no such person."))?;
+    let mut form = Fields::from([("addresses", user.addresses.join(", "))]);
+    for group in &user.groups {
+        form.add("groups", group);
+    }
+    form_page(&visit, Some(&name), &form, None).await
 }
 
 fn password(form: &Fields) -> Option<String> {
     Some(form.exact("password").to_owned()).filter(|password| !password.is_empty())
 }
 
-/// Names of groups may have spaces.
 fn groups(form: &Fields) -> Vec<String> {
-    let names = form.get("groups").split(',').map(str::trim);
-    names
-        .filter(|name| !name.is_empty())
-        .map(str::to_owned)
-        .collect()
+    form.all("groups").map(str::to_owned).collect()
 }
 
 async fn add(Submitted(visit, form): Submitted) -> Page {
-    let request = AddUserRequest {
-        name: form.get("name").to_owned(),
-        password: password(&form),
-        groups: groups(&form),
-        addresses: form.words("addresses"),
-        expires_at_ms: None,
+    let name = form.get("name").to_owned();
+    let added = if form.has("invite") {
+        if let Some(known) = find(&visit, &name).await?.filter(|known| !known.removed) {
+            let notice = "This person exists already, and nothing was changed. New invitation makes another link.";
+            return done(&path_of(&known.name), notice);
+        }
+        invitation(&visit, name, groups(&form)).await
+    } else {
+        let request = AddUserRequest {
+            name,
+            password: password(&form),
+            groups: groups(&form),
+            addresses: form.words("addresses"),
+            expires_at_ms: None,
+        };
+        let user = one(visit.api().add_user(request)).await;
+        user.map(|user| done(&path_of(&user.name), "The person is added."))
     };
-    match one(visit.api().add_user(request)).await {
-        Ok(user) => done(&path_of(&user.name), "The user is added."),
-        Err(status) => form_page(&visit, None, &form, Problems::among(status, &FIELDS)?),
+    match added {
+        Ok(page) => page,
+        Err(status) => form_page(&visit, None, &form, Some(status)).await,
     }
 }
 
@@ -235,13 +267,8 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
         ..UpdateUserRequest::default()
     };
     match one(visit.api().update_user(request)).await {
-        Ok(_) => done(&path_of(&name), "The user is changed."),
-        Err(status) => form_page(
-            &visit,
-            Some(&name),
-            &form,
-            Problems::among(status, &FIELDS[1..])?,
-        ),
+        Ok(_) => done(&path_of(&name), "The change is in force."),
+        Err(status) => form_page(&visit, Some(&name), &form, Some(status)).await,
     }
 }
 
@@ -256,9 +283,9 @@ async fn set_disabled(visit: &Visit, name: String, disabled: bool) -> Page {
     done(
         &path,
         if disabled {
-            "The user is disabled."
+            "The person is disabled."
         } else {
-            "The user is enabled."
+            "The person is enabled."
         },
     )
 }
@@ -286,6 +313,7 @@ async fn ask(visit: &Visit, name: &str, button: &'static str, effect: &str) -> P
         effect: format!("{more}{open} will end. {effect}"),
         button,
         back: path_of(name),
+        command: Command::new("user").word(&button.to_lowercase()).word(name),
     };
     confirmation.show()
 }
@@ -295,33 +323,44 @@ async fn ask_to_invite(visit: Visit, Path(name): Path<String>) -> Page {
     let confirmation = Confirmation {
         visit: &visit,
         question: format!("Invite {name} to the portal?"),
-        effect: "Whoever opens the link sets this user's password and second factor for the \
-                 portal. An earlier link stops working."
+        effect: "Whoever opens the link sets this person's password and second factor for the \
+                 portal. An earlier link stops working. The devices stay, and so does the \
+                 present password until then."
             .to_owned(),
         button: "Invite",
         back: path_of(&name),
+        command: Command::new("user invite").word(&name),
     };
     confirmation.show()
 }
 
 async fn invite(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
+    invitation(&visit, name, Vec::new()).await?
+}
+
+/// Makes an invitation, and the page that shows its link.
+async fn invitation(visit: &Visit, name: String, groups: Vec<String>) -> Result<Page, Status> {
     let title = format!("Invitation for {name}");
+    let command = Command::new("user invite")
+        .word(&name)
+        .option("--group", &groups.join(","));
     let request = InviteUserRequest {
         name,
-        ..InviteUserRequest::default()
+        groups,
+        valid_for_seconds: None,
     };
     let invitation = one(visit.api().invite_user(request)).await?;
-    let until = show::moment(invitation.expires_at_ms);
+    let end = show::relative(invitation.expires_at_ms);
     let handout = Handout {
-        visit: &visit,
+        visit,
         title,
-        usage: format!("Send this link to the person alone. It works once, until {until}."),
+        usage: format!("Send this link to the person alone. It works once, and expires {end}."),
         secret: invitation.link,
         is_path: false,
-        warnings: Vec::new(),
-        back: "/people",
+        back: PEOPLE.0,
+        command,
     };
-    handout.show()
+    Ok(handout.show())
 }
 
 async fn end_sign_in(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
@@ -329,28 +368,8 @@ async fn end_sign_in(Path(name): Path<String>, Submitted(visit, _): Submitted) -
     visit.api().end_sign_in(EndSignInRequest { name }).await?;
     done(
         &path,
-        "The sign-in is ended. The user's devices work again after the next one.",
+        "The sign-in is ended. The person's devices work again after the next one.",
     )
-}
-
-async fn ask_to_remove_device(visit: Visit, Path((name, login)): Path<(String, String)>) -> Page {
-    visit.needs(Role::Operator)?;
-    let confirmation = Confirmation {
-        visit: &visit,
-        question: format!("Remove {login}?"),
-        effect: "The device's tunnels will end, and its profile stops working.".to_owned(),
-        button: "Remove",
-        back: path_of(&name),
-    };
-    confirmation.show()
-}
-
-async fn remove_device(
-    Path((_, login)): Path<(String, String)>,
-    Submitted(visit, _): Submitted,
-) -> Page {
-    let removed = one(visit.api().remove_device(RemoveDeviceRequest { login })).await?;
-    done(&path_of(&removed.user), "The device is removed.")
 }
 
 async fn ask_to_disable(visit: Visit, Path(name): Path<String>) -> Page {
@@ -358,7 +377,7 @@ async fn ask_to_disable(visit: Visit, Path(name): Path<String>) -> Page {
         &visit,
         &name,
         "Disable",
-        "The user cannot log in until enabled again.",
+        "The person cannot log in until enabled again.",
     )
     .await
 }
@@ -381,5 +400,5 @@ async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Pag
             forget: false,
         })
         .await?;
-    done("/people", "The user is removed.")
+    done("/people", "The person is removed.")
 }

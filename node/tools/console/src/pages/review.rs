@@ -3,8 +3,9 @@
 //! The console keeps nothing between the two requests. The review's form has a tag of the input and
 //! of its diff, and the change is applied only if a second dry run gives the same tag.
 
-use crate::pages::{
+use super::{
     Page,
+    command::Command,
     fields::Fields,
     show,
     visit::{Visit, done},
@@ -29,6 +30,8 @@ pub(super) struct Review {
     pub(super) has_changed: bool,
     /// Whether the present version is on trial. The change confirms it, or joins its trial.
     pub(super) follows_trial: bool,
+    /// The command for the same change; empty if the form has none.
+    pub(super) command: Command,
 }
 
 impl Review {
@@ -80,6 +83,7 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
             tag,
             has_changed: form.has("apply"),
             follows_trial,
+            command: Command::default(),
         });
     }
     Step::Apply(ChangeOptions {
@@ -94,7 +98,7 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
 pub(super) fn applied(path: &str, change: &ApplyConfigResponse) -> Page {
     done(
         path,
-        &format!("The configuration is at version {}.", change.version),
+        &format!("The change is in force, as version {}.", change.version),
     )
 }
 
@@ -115,6 +119,7 @@ impl Change<'_> {
     pub(super) async fn carry_out<F>(
         mut self,
         after: &str,
+        command: Command,
         call: impl Fn(ChangeOptions) -> F,
     ) -> Page
     where
@@ -123,7 +128,7 @@ impl Change<'_> {
         match next(self.visit, self.form, call(dry_run()).await?) {
             Step::Apply(options) => applied(after, &call(options).await?),
             Step::Review(review) => {
-                self.review = Some(review);
+                self.review = Some(Review { command, ..review });
                 self.visit.render(&self)
             }
         }
