@@ -423,7 +423,7 @@ fn takeovers_and_figures_outlast_a_restart_of_all_members() -> Result<()> {
     let oldest = |member: &Member| {
         let takeovers = json(member, "takeovers")?;
         let first = takeovers.as_array().and_then(|all| all.last().cloned());
-        let sample = json(member, "history")?[0]["time_ms"].take();
+        let sample = json(member, "history")?[0]["time_ms"].clone();
         anyhow::Ok((first.unwrap_or_default(), sample))
     };
     let mut before = Default::default();
