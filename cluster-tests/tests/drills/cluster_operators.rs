@@ -3,12 +3,17 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::lab::{Family::V4, inside};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, secs, until};
+use evergate_cluster_tests::{Result, millis, secs, until};
 use serde_json::Value;
-use std::fs;
+use std::{
+    fs,
+    net::UdpSocket,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+};
 
 const G: &str = "g1";
 /// The addresses of the usual gateway.
@@ -271,4 +276,44 @@ fn a_stopped_member_leaves_nothing_behind() -> Result<()> {
     ensure!(!nothing.routes.contains("table 220"), "{}", nothing.routes);
     trio.keeps(G, &spis)?;
     trio.finish().map(drop)
+}
+
+/// The link's queue is deeper than the socket's buffer, so the workers wait in every batch.
+#[drill]
+fn a_link_that_is_slower_than_the_traffic_does_not_delay_a_stop() -> Result<()> {
+    let mut trio = start()?;
+    let spis = trio.up(G)?;
+    let owner = trio.active(G)?;
+    let slow = "tc qdisc add dev up0 root tbf rate 1mbit burst 10k limit 100m";
+    trio.lab
+        .exec(&host(owner), &Vec::from_iter(slow.split(' ')))?;
+    let source = trio.lab.on("host", || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    let target = format!("{}:9", inside(1)[0]);
+    let member = &mut trio.members[owner];
+    let has_ended = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in (0..6000).take_while(|_| !has_ended.load(Relaxed)) {
+                // Packets of changing sizes leave one by one.
+                for size in 1100..1200 {
+                    let _ = source.send_to(&vec![0; size], &target);
+                }
+                thread::sleep(millis(10));
+            }
+        });
+        let stopped = until(secs(30), "the member drops packets", || {
+            Ok(member.status()?["data_plane"]["drops"]["send_failed"].as_u64() > Some(500))
+        })
+        .and_then(|()| member.stop());
+        has_ended.store(true, Relaxed);
+        stopped
+    })?;
+    let log = member.log()?;
+    ensure!(!log.contains("stop-incomplete"), "{log}");
+    trio.lab
+        .exec(&host(owner), &["tc", "qdisc", "del", "dev", "up0", "root"])?;
+    trio.keeps(G, &spis)?;
+    // The capture is not checked: the link has sent queued packets after the handover.
+    trio.lab.passed();
+    Ok(())
 }

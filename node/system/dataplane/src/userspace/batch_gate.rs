@@ -3,6 +3,9 @@
 //! Each thread of the plane has its own slot, which it locks for every batch. The lock is
 //! uncontended unless the holds change. A change locks all slots first, and waits for the batches
 //! that helpers still have. No packet is then being processed under the old holds.
+//!
+//! Locks are not fair, and a busy thread takes its slot again before a waiting change has woken up.
+//! So no batch begins while a change waits.
 
 use crate::hold::Holds;
 use arc_swap::{ArcSwap, Guard};
@@ -11,7 +14,7 @@ use std::{
     ops::Deref,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
 };
 
@@ -19,6 +22,10 @@ use std::{
 pub(crate) struct BatchGate {
     slots: Box<[WorkerSlot]>,
     holds: ArcSwap<Holds>,
+    /// Locked for the whole of a change.
+    changing: Mutex<()>,
+    /// Set while a change waits for the slots, so that a batch otherwise takes no shared lock.
+    is_closing: AtomicBool,
 }
 
 /// A thread's lock, on its own cache lines because the thread takes it constantly.
@@ -98,11 +105,16 @@ impl BatchGate {
         Self {
             slots: (0..slots).map(|_| WorkerSlot::default()).collect(),
             holds: ArcSwap::default(),
+            changing: Mutex::default(),
+            is_closing: AtomicBool::new(false),
         }
     }
 
     /// Locks this slot for a batch. The holds cannot change while the guard lives.
     pub(crate) fn enter(&self, slot: usize) -> BatchGuard<'_> {
+        if self.is_closing.load(SeqCst) {
+            drop(self.changing.lock());
+        }
         let slot = self.slots[slot].lock.lock();
         BatchGuard {
             // Loaded after locking the slot, since a change is stored before the slots are
@@ -120,8 +132,10 @@ impl BatchGate {
     /// Waits for running batches, then changes the holds and runs `then` before any thread
     /// continues.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Holds), then: impl FnOnce()) {
-        // Always lock in the same order, so that concurrent changes cannot deadlock.
+        let _changing = self.changing.lock();
+        self.is_closing.store(true, SeqCst);
         let _closed: Vec<_> = self.slots.iter().map(|slot| slot.lock.lock()).collect();
+        self.is_closing.store(false, SeqCst);
         for WorkerSlot { progress, .. } in &self.slots {
             progress.wait_for(progress.begun.load(SeqCst));
         }
@@ -136,7 +150,10 @@ impl BatchGate {
 mod tests {
     use super::*;
     use crate::Hold;
-    use std::sync::atomic::Ordering;
+    use std::{
+        sync::atomic::Ordering,
+        time::{Duration, Instant},
+    };
 
     #[test]
     fn a_change_waits_for_the_batches_that_helpers_have() {
@@ -155,12 +172,31 @@ mod tests {
     }
 
     #[test]
+    fn no_batch_begins_while_a_change_waits() {
+        let batch_gate = BatchGate::new(1);
+        for _ in 0..100 {
+            let is_changed = AtomicBool::new(false);
+            let batch = batch_gate.enter(0);
+            std::thread::scope(|scope| {
+                scope.spawn(|| batch_gate.change(|_| is_changed.store(true, SeqCst), || {}));
+                let limit = Instant::now() + Duration::from_secs(30);
+                while !batch_gate.is_closing.load(SeqCst) && Instant::now() < limit {
+                    std::thread::yield_now();
+                }
+                drop(batch);
+                let _next = batch_gate.enter(0);
+                assert!(is_changed.load(SeqCst));
+            });
+        }
+    }
+
+    #[test]
     fn nobody_works_under_the_old_rule_when_the_new_one_is_set() {
         let batch_gate = BatchGate::new(3);
         let address = "192.0.2.1".parse().unwrap();
         let under_old = AtomicUsize::new(0);
         let hold = Arc::new(Hold::default());
-        let stop = std::sync::atomic::AtomicBool::new(false);
+        let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for slot in 0..3 {
                 let batch_gate = &batch_gate;
