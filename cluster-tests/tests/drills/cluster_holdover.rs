@@ -66,10 +66,12 @@ fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;
     let filled = now();
-    for n in 1..=MEMBERS {
+    for n in 1..MEMBERS {
         trio.members[(owner + n) % MEMBERS].fill_disk()?;
     }
+    // A full disk takes writes to the end of a page. The others must not outlast the owner by that.
     logged(&trio.members[owner], "holdover", filled)?;
+    trio.members[owner].fill_disk()?;
     refuses_a_rekey(&trio)?;
     trio.lost_nothing(&flow.stop())?;
     until(
