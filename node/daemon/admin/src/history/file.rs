@@ -79,22 +79,28 @@ pub(crate) async fn keep(node: Arc<RunningMember>, doctor: Arc<Doctor>) {
         is_read = true;
         let mut takeovers = current().takeovers;
         let mut written = Instant::now();
+        let mut has_failed = false;
         loop {
             sleep(SAMPLING_PERIOD).await;
             let saved = current();
             if saved.takeovers != takeovers || written.elapsed() >= PERIOD {
-                if let Err(error) = write(path(), &saved).await {
-                    log!(HistoryNotKept, %error, "cannot write the history");
+                let result = write(path(), &saved).await;
+                match &result {
+                    Ok(()) => (takeovers, written) = (saved.takeovers, Instant::now()),
+                    Err(_) if has_failed => {}
+                    Err(error) => log!(HistoryNotKept, %error, "cannot write the history"),
                 }
-                takeovers = saved.takeovers;
-                written = Instant::now();
+                has_failed = result.is_err();
             }
         }
     };
     node.stopping.run_until_cancelled(follow).await;
     if is_read {
         doctor.history.collect(&node);
-        let _ = timeout(STOP_WAIT, write(path(), &current())).await;
+        let result = timeout(STOP_WAIT, write(path(), &current())).await;
+        if let Err(error) = result.unwrap_or_else(|late| Err(late.into())) {
+            log!(HistoryNotKept, %error, "cannot write the history");
+        }
     }
 }
 
