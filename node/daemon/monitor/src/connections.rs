@@ -25,13 +25,24 @@ evergate_catalog::limits! {
 
 /// Returns the state of a connection, if this member has a tunnel of it or misses one.
 pub(crate) fn observation(view: &View, node: &MemberContext, name: &str) -> Option<Observation> {
-    view.connections.get(name).cloned().or_else(|| {
+    let seen = view.connections.get(name).cloned().or_else(|| {
         let sas: Vec<SaId> = node
             .replica
             .read(|state| state.sas_for(name).take(VISITS).map(|r| r.id).collect());
         let tunnels = sas.iter().filter_map(|sa| view.tunnels.get_key_value(sa));
         Some(representatives(tunnels).get(name)?.1.observation())
-    })
+    })?;
+    // The last round may be older than the beginning or the end of the Child SAs.
+    let live = node.replica.read(|state| {
+        let counts = state.sa_counts_for(name).into_iter();
+        let children = counts.flat_map(|counts| counts.live_children.values());
+        children.filter(|live| **live > 0).count()
+    });
+    let is_current = match seen.state() {
+        TrafficState::Down => live < node.policy().connection(name)?.children.len(),
+        _ => live > 0,
+    };
+    (is_current || seen.outage).then_some(seen)
 }
 
 /// Derives the states of the connections that are in doubt, and returns the outages.
