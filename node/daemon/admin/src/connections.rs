@@ -1,11 +1,7 @@
 //! The configured connections and children, with their state in the cluster.
 
 use crate::{
-    config::{remote_access::is_remote_access, sites},
-    events,
-    failures::ClusterFailures,
-    lookup::candidates,
-    observed::ClusterView,
+    config::sites, events, failures::ClusterFailures, lookup::candidates, observed::ClusterView,
 };
 use evergate_api::{AdminError, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
@@ -14,9 +10,10 @@ use evergate_ike::{
     record::{AnyPhase, ChildState},
 };
 use evergate_member::cluster::MemberContext;
+use evergate_model::selector::TrafficSelector;
 use evergate_monitor::Monitor;
 use evergate_proto::{
-    admin::{Connection, ConnectionChild, ListConnectionsRequest, Site, TunnelState},
+    admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState},
     forward::ObserveRequest,
 };
 use evergate_state::{ConnectionCounts, Event, EventKind, PackedEvent, State};
@@ -123,9 +120,10 @@ pub(crate) async fn list(
                 .as_mut()
                 .filter(|_| activity.counts.sas.established > 0)
             {
-                site.uncarried_networks = node
+                let live = node
                     .replica
-                    .read(|state| uncarried(state, &connection.name, site));
+                    .read(|state| selectors(state, &connection.name));
+                site.uncarried_networks = sites::uncarried(site, live);
             }
             Connection {
                 site,
@@ -138,14 +136,19 @@ pub(crate) async fn list(
     Ok(stream::iter(described).boxed())
 }
 
-/// The networks of a site that its tunnels do not carry. A site has one peer, and so few IKE SAs.
-fn uncarried(state: &State, name: &str, site: &Site) -> Vec<String> {
+/// The local and the remote selectors of a site's live Child SAs. A site has one peer, and so few
+/// IKE SAs.
+fn selectors(state: &State, name: &str) -> [Vec<TrafficSelector>; 2] {
     let sas = state.sas_for_after(name, None).take(walk::PIECE);
     let children = sas
         .filter_map(|sa| sa.phase.established())
         .flat_map(|sa| &sa.children);
-    let live = children.filter(|child| child.state == ChildState::Live);
-    sites::uncarried(site, &Vec::from_iter(live))
+    let [mut local, mut remote] = [Vec::new(), Vec::new()];
+    for child in children.filter(|child| child.state == ChildState::Live) {
+        local.extend(child.local_ts.iter());
+        remote.extend(child.remote_ts.iter());
+    }
+    [local, remote]
 }
 
 fn activities(state: &State, policy: &policy::Policy, positions: &[usize]) -> Vec<Activity> {
@@ -225,7 +228,7 @@ fn describe(
         explanation: reported.failures.get(&connection.name).cloned(),
         last_failure: None,
         observed: None,
-        remote_access: is_remote_access(connection),
+        remote_access: connection.is_remote_access(),
         site: None,
     }
 }

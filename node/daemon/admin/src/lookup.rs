@@ -1,6 +1,5 @@
 //! Finds the connections, SAs and gateways that a request names.
 
-use crate::config::remote_access::is_remote_access;
 use evergate_api::{AdminError, search::Search, walk};
 use evergate_ike::{
     policy::{Connection, Policy, RedirectPolicy},
@@ -90,7 +89,7 @@ pub(crate) fn candidates(
         positions.retain(|at| names[*at] == name.as_str());
     }
     if let Some(wanted) = request.remote_access {
-        positions.retain(|at| is_remote_access(all[*at]) == wanted);
+        positions.retain(|at| all[*at].is_remote_access() == wanted);
     }
     if request.not_working {
         positions.retain(|at| !all[*at].disabled);

@@ -1,6 +1,7 @@
 //! Changes of the policy, and its history. A call that has nothing to change creates no version and
 //! no audit entry, so a controller may apply the same document over and over.
 
+mod entries;
 mod portal;
 pub(crate) mod remote_access;
 pub(crate) mod resources;

@@ -1,8 +1,10 @@
 //! The entries that turn the portal on, with access rules for its connection.
 
 use super::{
-    DocumentError, PolicyCall, named_files,
-    remote_access::{Entries, NAME, refused},
+    DocumentError, PolicyCall,
+    entries::{Entries, refused},
+    named_files,
+    remote_access::NAME,
     resources::parse,
     sites::site::violation,
 };

@@ -2,32 +2,24 @@
 
 use super::{
     DocumentError, PolicyCall,
-    sites::{
-        entry,
-        site::{
-            Violations, local_networks, networks, outer, route_advice, texts, unclaimed, violation,
-        },
-    },
+    entries::{Entries, refused},
+    sites::site::{Violations, local_networks, networks, outer, route_advice, texts, unclaimed},
 };
 use crate::{access::audit::Audited, pki};
 use evergate_api::{AdminError, blocking};
-use evergate_config::{
-    NamedFiles, PolicyTable,
-    edit::{Edit, EditError, Edited, EntryEdit},
-};
-use evergate_gateway::clock::calendar;
+use evergate_config::{PolicyTable, edit::Edited};
 use evergate_handle::MemberHandle;
-use evergate_ike::policy::{AccessRule, Connection, Policy, groups_in};
+use evergate_ike::policy::{AccessRule, Policy, groups_in};
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use evergate_proto::admin::{
-    AcmeOrder, ApplyConfigResponse, ChangeOptions, ChangeUsersCaRequest, EnableRemoteAccessRequest,
+    ApplyConfigResponse, ChangeUsersCaRequest, EnableRemoteAccessRequest,
     EnableRemoteAccessResponse, GatewayCertificate, IssueCertificateRequest, RemoteAccess,
     change_users_ca_request::Change,
 };
 use evergate_provision::{authority::HolderKey, site_key::is_plain};
 use evergate_state::State;
 use ipnet::IpNet;
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr};
 use toml::{Table, toml};
 
 /// The name of the connection, and of its pool, key and ACME certificate.
@@ -38,15 +30,20 @@ const AUTHORITY: &str = "users";
 
 const DEFAULT_POOL: &str = "10.99.0.0/22";
 
+/// The keys of the new entries, and the fields of the request that they come from.
+const FIELDS: [(&str, &str); 6] = [
+    ("pools.people.addrs", "pool"),
+    ("pools.people.dns", "dns"),
+    ("pools.people.domains", "domains"),
+    ("acme.people.names", "name"),
+    ("connections.people.local.id", "name"),
+    ("connections.people.children.net.local_ts", "local_networks"),
+];
+
 evergate_catalog::limits! {
     /// Connections, networks and groups that the state of remote access lists, of each. They are
     /// part of one message.
     const MAX_LISTED: usize = 1000;
-}
-
-/// Whether a connection's peers log in as users, or get addresses.
-pub(crate) fn is_remote_access(connection: &Connection) -> bool {
-    connection.remote_eap().is_some() || !connection.pools.is_empty() || connection.access_rules
 }
 
 fn is_enabled(policy: &Policy) -> bool {
@@ -67,7 +64,7 @@ pub(super) fn describe(policy: &Policy) -> RemoteAccess {
         let first = all.into_iter().take(MAX_LISTED);
         first.map(|item| item.to_string()).collect()
     }
-    let own = Vec::from_iter(policy.connections.iter().filter(|c| is_remote_access(c)));
+    let own = Vec::from_iter(policy.connections.remote_access());
     let children = own.iter().flat_map(|connection| &connection.children);
     let selectors = children.flat_map(|child| &child.local_ts);
     let mut networks = BTreeSet::from_iter(selectors.flat_map(SelectorTemplate::fixed_networks));
@@ -115,72 +112,6 @@ fn own_address(policy: &Policy) -> Option<String> {
     Some(outer(policy).first()?.addr().to_string())
 }
 
-/// Changes of several entries, which are applied together, and the files that they name.
-#[derive(Default)]
-pub(super) struct Entries {
-    edits: Vec<EntryEdit>,
-    pub(super) files: NamedFiles,
-}
-
-impl Entries {
-    pub(super) fn edit(&mut self, table: PolicyTable, name: &str, edit: Edit) {
-        self.edits.push(entry(table, name, edit));
-    }
-
-    pub(super) fn add(&mut self, table: PolicyTable, name: &str, settings: Table) {
-        self.edit(table, name, Edit::Create(settings));
-    }
-
-    /// Returns the path by which an entry names these contents. Errors about them have it too.
-    fn attach(&mut self, what: &str, contents: &[u8]) -> String {
-        let path = format!("/{what} of the request");
-        self.files
-            .insert(path.clone().into(), contents.to_vec().into());
-        path
-    }
-
-    /// Adds an ACME certificate for a host.
-    pub(super) fn order(&mut self, name: &str, host: &str, order: &AcmeOrder) {
-        let mut settings = toml! { names = [host] accept_terms = true };
-        if !order.directory.is_empty() {
-            settings.insert("directory".into(), order.directory.as_str().into());
-        }
-        if !order.cacert.is_empty() {
-            let path = self.attach("ACME CA", &order.cacert);
-            settings.insert("cacert".into(), path.into());
-        }
-        self.add(PolicyTable::Acme, name, settings);
-    }
-
-    /// The policy with the changes. The warnings are those about the last entry. `fields` has the
-    /// field of the request for each key that comes from one.
-    pub(super) fn apply(
-        mut self,
-        present: &Policy,
-        fields: &[(&str, &str)],
-    ) -> Result<Edited, DocumentError> {
-        let mut last = self.edits.pop().expect("callers add an entry");
-        last.files = self.files;
-        let edited = last.apply_with(&self.edits, present, calendar());
-        edited.map_err(|error| match error {
-            EditError::Invalid(mut all) => {
-                for error in &mut all {
-                    let cause = fields.iter().find(|(key, _)| error.key == *key);
-                    if let Some((_, field)) = cause {
-                        *error = violation(field, std::mem::take(&mut error.message));
-                    }
-                }
-                DocumentError::Fields(all)
-            }
-            other => refused(&other.to_string()),
-        })
-    }
-}
-
-pub(super) fn refused(why: &str) -> DocumentError {
-    AdminError::Refused(format!("nothing was changed: {why}")).into()
-}
-
 /// Checks a request, and returns its values with their defaults.
 fn checked(
     present: &Policy,
@@ -218,6 +149,10 @@ fn checked(
         return Err(DocumentError::Fields(wrong.0));
     }
     let pool = texts(&pool.unwrap_or_default());
+    // The connection needs its certificate, but the pool can be validated alone.
+    let mut trial = Entries::default();
+    trial.add(PolicyTable::Pools, NAME, pool_of(request, &pool.concat()));
+    trial.apply(present, &FIELDS)?;
     Ok(EnableRemoteAccessResponse {
         applied: None,
         connection: NAME.to_owned(),
@@ -229,6 +164,15 @@ fn checked(
         },
         pool: pool.concat(),
     })
+}
+
+fn pool_of(request: &EnableRemoteAccessRequest, addresses: &str) -> Table {
+    toml! {
+        addrs = addresses
+        masquerade = (request.masquerade)
+        dns = (request.dns.clone())
+        domains = (request.domains.clone())
+    }
 }
 
 /// The policy with remote access.
@@ -264,23 +208,9 @@ fn enabled(
             );
         }
     }
-    let pool = toml! {
-        addrs = (values.pool.clone())
-        masquerade = (request.masquerade)
-        dns = (request.dns.clone())
-        domains = (request.domains.clone())
-    };
-    entries.add(PolicyTable::Pools, NAME, pool);
+    entries.add(PolicyTable::Pools, NAME, pool_of(request, &values.pool));
     entries.add(PolicyTable::Connections, NAME, connection);
-    let fields = [
-        ("pools.people.addrs", "pool"),
-        ("pools.people.dns", "dns"),
-        ("pools.people.domains", "domains"),
-        ("acme.people.names", "name"),
-        ("connections.people.local.id", "name"),
-        ("connections.people.children.net.local_ts", "local_networks"),
-    ];
-    Ok((entries.apply(present, &fields)?, values))
+    Ok((entries.apply(present, &FIELDS)?, values))
 }
 
 impl PolicyCall<'_> {
@@ -321,35 +251,12 @@ impl PolicyCall<'_> {
             crl: issued.crl,
         })
     }
-
-    /// Applies the policy that `plan` makes of the present one, unless an SA would end.
-    pub(super) async fn apply_harmless<T: Send + 'static>(
-        &self,
-        plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
-    ) -> Result<(ApplyConfigResponse, T), DocumentError> {
-        let plan = Arc::new(plan);
-        let run = |options| {
-            let plan = Arc::clone(&plan);
-            self.change_whole(options, move |present| plan(present))
-        };
-        let dry_run = ChangeOptions {
-            dry_run: true,
-            ..ChangeOptions::default()
-        };
-        let (trial, _) = run(dry_run).await?;
-        if let Some(first) = trial.losses.first() {
-            return Err(refused(&format!(
-                "{} SAs would lose access, such as that of {}: {}",
-                trial.loss_count, first.remote_id, first.reason
-            )));
-        }
-        run(ChangeOptions::default()).await
-    }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use evergate_proto::admin::AcmeOrder;
 
     pub(crate) fn parsed(text: &str) -> Policy {
         evergate_config::parse(text, ".".as_ref()).unwrap().policy
@@ -389,10 +296,16 @@ pub(super) mod tests {
             dns: vec!["resolver".into()],
             ..EnableRemoteAccessRequest::default()
         };
-        let Err(DocumentError::Fields(all)) = checked(&parsed(""), &wrong) else {
-            panic!("the request is accepted");
+        let fields = |request| match checked(&parsed(""), &request) {
+            Err(DocumentError::Fields(all)) => Vec::from_iter(all.into_iter().map(|e| e.key)),
+            _ => Vec::new(),
         };
-        let fields = Vec::from_iter(all.iter().map(|error| &error.key));
-        assert_eq!(fields, ["name", "local_networks", "pool", "dns"]);
+        assert_eq!(fields(wrong), ["name", "local_networks", "pool", "dns"]);
+        let wrong = EnableRemoteAccessRequest {
+            dns: vec!["10.1.0.53".into()],
+            domains: vec!["a b".into()],
+            ..request()
+        };
+        assert_eq!(fields(wrong), ["domains"]);
     }
 }

@@ -43,10 +43,14 @@ pub(super) enum Key<'a> {
     Reaching(Option<InterfaceId>, IpNet),
     /// Connections with such networks of one family, grouped by prefix length.
     ReachedLengths { is_ipv4: bool },
+    /// Connections with such networks of one family, grouped by where these [begin](leading_bits).
+    ReachedStarts { is_ipv4: bool },
     /// Connections that may initiate by themselves.
     Initiating,
     /// Connections whose peers log in by EAP.
     Logins,
+    /// Connections for [remote access](Connection::is_remote_access).
+    RemoteAccess,
     /// Secrets that list nothing but the identity of this name, which may be ours.
     OnlyIdentity(String),
     /// Secrets with a pattern, or without any identity.
@@ -80,6 +84,7 @@ impl Resource for Connection {
                 let is_ipv4 = net.addr().is_ipv4();
                 add(Key::Reaching(child.interface_id(), net), 0);
                 add(Key::ReachedLengths { is_ipv4 }, net.prefix_len().into());
+                add(Key::ReachedStarts { is_ipv4 }, leading_bits(net.network()));
             }
         }
         for peers in self.peers() {
@@ -101,7 +106,18 @@ impl Resource for Connection {
         if self.remote_eap().is_some() {
             add(Key::Logins, 0);
         }
+        if self.is_remote_access() {
+            add(Key::RemoteAccess, 0);
+        }
         keys
+    }
+}
+
+/// An IPv4 address, or the first half of an IPv6 address.
+fn leading_bits(address: IpAddr) -> u64 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => u64::try_from(address.to_bits() >> 64).expect("64 bits are left"),
     }
 }
 
@@ -111,6 +127,13 @@ fn remote_id_key(pattern: &IdPattern) -> IndexKey {
 }
 
 impl Connection {
+    /// Whether the peers are people: they log in, have access rules, or are many and get addresses.
+    /// One peer that gets an address is a site.
+    pub fn is_remote_access(&self) -> bool {
+        let has_clients = !self.pools.is_empty() && self.remote_id.exact().is_none();
+        self.remote_eap().is_some() || self.access_rules || has_clients
+    }
+
     /// The networks from which the peer may come.
     fn peers(&self) -> Vec<Peers> {
         match self.remote_addrs.is_empty() || !self.remote_names.is_empty() {
@@ -249,6 +272,26 @@ impl Resources<Connection> {
         let networks = lengths.filter_map(|length| IpNet::new(address, length).ok());
         let keys = networks.map(|net| Key::Reaching(interface, net.trunc()).digest());
         self.with_any(keys.collect())
+    }
+
+    /// The connections with a remote network that contains this one or lies within it, other than a
+    /// default route. The result repeats some and includes others, which the caller must exclude.
+    pub fn overlapping(&self, net: IpNet) -> impl Iterator<Item = &Connection> {
+        let is_ipv4 = net.addr().is_ipv4();
+        let lengths = self.remote_lengths(is_ipv4);
+        let shorter = lengths.filter(move |length| (1..net.prefix_len()).contains(length));
+        let around = shorter.filter_map(move |length| IpNet::new(net.addr(), length).ok());
+        let starts = around.map(|outer| (outer.network(), outer.network()));
+        let key = Key::ReachedStarts { is_ipv4 }.digest();
+        let ranges = starts.chain([(net.network(), net.broadcast())]);
+        ranges.flat_map(move |(first, last)| {
+            self.in_range(key, leading_bits(first)..=leading_bits(last))
+        })
+    }
+
+    /// The connections for [remote access](Connection::is_remote_access), in order.
+    pub fn remote_access(&self) -> impl Iterator<Item = &Connection> {
+        self.with_any(vec![Key::RemoteAccess.digest()])
     }
 
     /// The connections with `always_up` or with an action in a child, in order.
@@ -447,10 +490,37 @@ mod tests {
             let reaches = |c: &&Connection| c.local_addrs.iter().any(|net| net.contains(&remote));
             let reaching = policy.connections.reaching(remote, None);
             prop_assert!(reaching.eq(policy.connections.iter().filter(reaches)));
+            for length in [8, 24, 25, 32] {
+                let net = IpNet::new(remote, length).unwrap().trunc();
+                let overlaps = |own: &IpNet| {
+                    own.prefix_len() > 0 && (own.contains(&net) || net.contains(own))
+                };
+                for c in policy.connections.iter().filter(|c| c.local_addrs.iter().any(overlaps)) {
+                    prop_assert!(policy.connections.overlapping(net).any(|found| found == c));
+                }
+            }
             let fitting = policy.secrets.iter().filter(|s| s.fit(&ours, &theirs).is_some());
             let best = fitting.max_by_key(|s| s.fit(&ours, &theirs));
             prop_assert_eq!(policy.shared_secret(&ours, &theirs), best);
         }
+    }
+
+    #[test]
+    fn a_new_network_is_compared_with_the_sites_that_overlap_it_only() {
+        let site = |n: u8| Connection {
+            name: n.to_string(),
+            children: vec![ChildConfig {
+                remote_ts: vec![format!("10.{n}.0.0/16").parse().unwrap()],
+                ..samples::child_config()
+            }],
+            ..samples::connection()
+        };
+        let sites: Resources<Connection> = (0..=255).map(site).collect();
+        let found =
+            |net: &str| Vec::from_iter(sites.overlapping(net.parse().unwrap()).map(Resource::name));
+        assert_eq!(found("10.7.1.0/24"), ["7"]);
+        assert_eq!(found("10.8.0.0/15"), ["8", "9"]);
+        assert!(found("11.0.0.0/8").is_empty());
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub trait Resource: Clone + Eq {
     fn name(&self) -> &str;
 
     /// The keys by which the entry is found besides its name. Each has the number of a group, which
-    /// is 0 unless the key serves to find one entry of each group.
+    /// is 0 unless the key serves to find one entry of each group, or a range of groups.
     fn keys(&self) -> Vec<(IndexKey, u64)>;
 }
 
@@ -224,6 +224,17 @@ impl<T: Resource> Resources<T> {
             }
         }
         self.at_ranks(ranks)
+    }
+
+    /// The entries of a range of groups under a key, group by group.
+    pub(super) fn in_range(
+        &self,
+        key: IndexKey,
+        groups: ops::RangeInclusive<u64>,
+    ) -> impl Iterator<Item = &T> {
+        let range = (key, *groups.start(), 0)..=(key, *groups.end(), Rank::MAX);
+        let found = self.lookup().range(range);
+        found.filter_map(|((.., rank), ())| self.entries.get(rank).map(|entry| &**entry))
     }
 
     /// The entries of these ranks, each once and in order.

@@ -4,21 +4,17 @@ use super::{
     entry,
     site::{Violations, blame, check_identity, check_peer, networks, texts, unclaimed, weakness},
 };
-use crate::{
-    config::{DocumentError, remote_access::is_remote_access},
-    lookup,
-    peer_settings::whole_networks,
-};
+use crate::{config::DocumentError, lookup, peer_settings::whole_networks};
 use evergate_api::AdminError;
 use evergate_config::{
     PolicyTable,
     edit::{Edit, EditError, Edited, EntryEdit},
 };
 use evergate_gateway::clock::calendar;
-use evergate_ike::policy::{
-    ChildConfig, ChildMode, Connection, Policy, StartAction, TunnelInterface,
+use evergate_ike::{
+    identity::Identity,
+    policy::{ChildMode, Connection, Policy, StartAction, TunnelInterface},
 };
-use evergate_ike::record::ChildRecord;
 use evergate_model::selector::{TrafficSelector, covers};
 use evergate_proto::admin::{Site, UpdateSiteRequest};
 use ipnet::IpNet;
@@ -36,7 +32,7 @@ pub(crate) fn describe(policy: &Policy, connection: &Connection) -> Option<Site>
     let [child] = &connection.children[..] else {
         return None;
     };
-    if is_remote_access(connection) || child.mode == ChildMode::Transport {
+    if connection.is_remote_access() || child.mode == ChildMode::Transport {
         return None;
     }
     let peer = match (&connection.remote_addrs[..], &connection.remote_names[..]) {
@@ -70,19 +66,14 @@ pub(crate) fn describe(policy: &Policy, connection: &Connection) -> Option<Site>
     })
 }
 
-/// The networks of a site that its live Child SAs do not carry in full. A network without one of
-/// its family on the other side cannot be carried, and a default route is there to be narrowed.
-/// Neither counts.
-pub(crate) fn uncarried(site: &Site, live: &[&ChildRecord]) -> Vec<String> {
+/// The networks of a site that the local and the remote selectors of its live Child SAs do not have
+/// in full. A network without one of its family on the other side cannot be carried, and a default
+/// route is there to be narrowed. Neither counts.
+pub(crate) fn uncarried(site: &Site, [ours, theirs]: [Vec<TrafficSelector>; 2]) -> Vec<String> {
     let parsed =
         |all: &[String]| Vec::from_iter(all.iter().filter_map(|text| text.parse::<IpNet>().ok()));
     let local = parsed(&site.local_networks);
     let remote = parsed(&site.remote_networks);
-    let ours = Vec::from_iter(live.iter().flat_map(|child| child.local_ts.iter().copied()));
-    let theirs = Vec::from_iter(
-        live.iter()
-            .flat_map(|child| child.remote_ts.iter().copied()),
-    );
     let mut missing = Vec::new();
     for (own, opposite, carried) in [(&local, &remote, ours), (&remote, &local, theirs)] {
         missing.extend(own.iter().copied().filter(|net| {
@@ -91,7 +82,7 @@ pub(crate) fn uncarried(site: &Site, live: &[&ChildRecord]) -> Vec<String> {
                 .any(|other| other.addr().is_ipv4() == net.addr().is_ipv4());
             is_usable
                 && net.prefix_len() > 0
-                && !live.is_empty()
+                && !carried.is_empty()
                 && !covers(&carried, &[TrafficSelector::network(*net)])
         }));
     }
@@ -146,12 +137,17 @@ impl Updates {
         &mut self,
         present: &Policy,
         before: &Site,
-        child: &ChildConfig,
+        connection: &Connection,
         new: &UpdateSiteRequest,
     ) {
+        let child = &connection.children[0];
+        let own = match connection.local_id {
+            Some(Identity::Address(own)) => Some(own),
+            _ => connection.local_addrs.first().map(IpNet::addr),
+        };
         let peer = new.peer.as_ref().unwrap_or(&before.peer);
         if *peer != before.peer {
-            self.wrong.check("peer", check_peer(peer, None));
+            self.wrong.check("peer", check_peer(peer, None, own));
             let addresses = Vec::from_iter((!peer.is_empty()).then_some(peer.as_str()));
             self.connection.set(&["remote_addrs"], addresses);
             // Only the other end can start a tunnel while it has no fixed address.
@@ -169,7 +165,7 @@ impl Updates {
         if let Some(identity) =
             first_given([peer_id, peer]).filter(|id| Some(id) != former.as_ref())
         {
-            let checked = check_identity(present, &new.name, &identity, None);
+            let checked = check_identity(present, &new.name, &identity, own);
             let field = if peer_id.is_empty() {
                 "peer"
             } else {
@@ -248,7 +244,7 @@ pub(super) fn updated(
         ))
     })?;
     let mut updates = Updates::default();
-    updates.peer(present, &before, &connection.children[0], request);
+    updates.peer(present, &before, connection, request);
     updates.networks(present, &before, connection, request);
     let has_new_key = !request.secret.is_empty();
     if has_new_key {

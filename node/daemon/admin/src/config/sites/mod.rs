@@ -121,10 +121,12 @@ fn removed(present: &Policy, name: &str) -> Result<Edited, DocumentError> {
     };
     let users = present.connections.iter().filter(has_interface);
     let mut others = Vec::new();
-    if users.map(|c| c.name.as_str()).eq([name]) {
+    if present.interfaces.iter().any(|own| own.name == name)
+        && users.map(|c| c.name.as_str()).eq([name])
+    {
         others.push(entry(PolicyTable::Interfaces, name, Edit::Delete));
     }
-    if present.secrets.iter().any(|secret| secret.name == name) {
+    if present.secrets.get(name).is_some() {
         others.push(entry(PolicyTable::Secrets, name, Edit::Delete));
     }
     let own = entry(PolicyTable::Connections, name, Edit::Delete);

@@ -73,8 +73,9 @@ impl Site {
         let vendor = wrong.check("vendor", Vendor::find(&request.vendor));
         let cloud = vendor.and_then(|vendor| vendor.cloud_address);
         wrong.check("name", check_name(policy, name, cloud.is_some()));
-        wrong.check("peer", check_peer(peer, cloud));
-        let address = wrong.check("address", own_address(policy, request));
+        let address = own_address(policy, request);
+        wrong.check("peer", check_peer(peer, cloud, address.clone().ok()));
+        let address = wrong.check("address", address);
         let sources = [("peer_id", &request.peer_id), ("peer", peer)];
         let given = sources.into_iter().find(|(_, text)| !text.is_empty());
         let (id_field, peer_id) = given.unwrap_or(("name", name));
@@ -311,7 +312,11 @@ fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), Str
     }
 }
 
-pub(super) fn check_peer(peer: &str, cloud_address: Option<&str>) -> Result<(), String> {
+pub(super) fn check_peer(
+    peer: &str,
+    cloud_address: Option<&str>,
+    own: Option<IpAddr>,
+) -> Result<(), String> {
     // A name that ends in a number is a mistyped address.
     let is_name = is_plain(peer)
         && !peer
@@ -322,6 +327,7 @@ pub(super) fn check_peer(peer: &str, cloud_address: Option<&str>) -> Result<(), 
         (Ok(ip), _) if ip.is_unspecified() || ip.is_multicast() => {
             Err(format!("{ip} is not the address of one host"))
         }
+        (Ok(ip), _) if Some(ip) == own => Err(format!("{ip} is this gateway's own address")),
         (Ok(_), _) => Ok(()),
         (Err(_), Some(how)) => Err(format!("the cloud's address is needed: {how}")),
         (Err(_), None) if peer.is_empty() || is_name => Ok(()),
@@ -345,11 +351,8 @@ pub(super) fn check_identity(
         return Err("expected an identity without <".into());
     }
     let id = IdPattern::Exact(id);
-    match policy
-        .connections
-        .iter()
-        .find(|other| other.remote_id == id && other.name != site)
-    {
+    let mut namesakes = policy.connections.with_remote_id(&id);
+    match namesakes.find(|other| other.name != site) {
         Some(other) => Err(format!(
             "the connection {:?} has this peer already: change its networks, or remove that site first",
             other.name
@@ -419,7 +422,10 @@ pub(crate) fn unclaimed(
     // A default route, as of a route-based tunnel, gives way to any network.
     let clashes =
         |taken: &IpNet| taken.prefix_len() > 0 && remote.iter().any(|net| overlap(net, taken));
-    for other in policy.connections.iter().filter(|other| other.name != site) {
+    let near = remote
+        .iter()
+        .flat_map(|net| policy.connections.overlapping(*net));
+    for other in near.filter(|other| other.name != site) {
         let selectors = other.children.iter().flat_map(|child| &child.remote_ts);
         let mut taken = selectors.flat_map(|selector| match selector {
             SelectorTemplate::Fixed(selector) => selector.networks(),

@@ -161,9 +161,16 @@ fn a_change_keeps_the_identity_of_a_moving_peer_and_the_networks_of_other_sites(
         remote_networks: other.remote_networks,
         ..update()
     };
-    let Err(DocumentError::Fields(wrong)) = existing::updated(&both, &clashing) else {
-        panic!("the change is accepted");
+    let fields = |change| match existing::updated(&both, &change) {
+        Err(DocumentError::Fields(all)) => Vec::from_iter(all.into_iter().map(|error| error.key)),
+        _ => Vec::new(),
     };
-    let fields = Vec::from_iter(wrong.iter().map(|error| &error.key));
-    assert_eq!(fields, ["peer", "remote_networks"]);
+    assert_eq!(fields(clashing), ["peer", "remote_networks"]);
+    let with_itself = UpdateSiteRequest {
+        peer: Some("192.0.2.2".into()),
+        peer_id: Some("branch.example".into()),
+        remote_networks: vec!["10.10.0.0/16".into()],
+        ..update()
+    };
+    assert_eq!(fields(with_itself), ["peer", "remote_networks"]);
 }
