@@ -50,12 +50,12 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     duo.member.reconfigure("['staff']", "['admins']")?;
     let reason = "the connection does not admit the user";
     let said = apply(&duo, &["--dry-run"])?;
-    let line = format!("1 SAs would lose access:\n  {USER}, connection \"{C1}\", IKE SA 0x");
+    let line = format!("1 SA would lose access:\n  {USER}, connection \"{C1}\", IKE SA 0x");
     ensure!(said.contains(&line) && said.contains(reason), "{said}");
     duo.keeps(&before)?;
     let said = apply(&duo, &[])?;
     ensure!(
-        said.contains("are being ended") && said.contains(reason),
+        said.contains("is being ended") && said.contains(reason),
         "{said}"
     );
     is_ended(&duo, reason)?;

@@ -109,7 +109,7 @@ fn replace_keys(member: &Member, ids: &[String]) -> Result<()> {
     }
     std::fs::write(&path, text)?;
     let said = member.ctl(&["config", "apply", &path.display().to_string()])?;
-    ensure!(said.contains(" SAs lose access"), "{said}");
+    ensure!(said.contains(" being ended"), "{said}");
     Ok(())
 }
 

@@ -50,7 +50,7 @@ pub enum LoginFailure {
     #[error("{0}")]
     Eap(#[from] EapError),
     /// No local user with a password has the name.
-    #[error("there is no such user with a password")]
+    #[error("there is no such device, and no such user with a password")]
     UnknownUser,
     /// The response was made with another password.
     #[error("the password is wrong")]

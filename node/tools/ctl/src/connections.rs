@@ -70,8 +70,11 @@ pub(super) async fn run(
             .site
             .as_ref()
             .map(|site| site.uncarried_networks.join(", "));
-        if let Some(networks) = uncarried.filter(|networks| in_detail && !networks.is_empty()) {
-            text += &format!("\nthe open tunnel does not carry all of {networks}\n");
+        if let Some(networks) = uncarried.filter(|networks| !networks.is_empty()) {
+            text += &format!(
+                "\n{}: the open tunnel does not carry all of {networks}\n",
+                connection.name
+            );
         }
         if in_detail || lacks_something {
             text.extend(

@@ -1,6 +1,6 @@
 //! The output of `ctl config` on the SAs that lose their access under a new policy.
 
-use super::error::CtlError;
+use super::{error::CtlError, tables::counted};
 use evergate_proto::admin::{ApplyConfigResponse, LostAccess};
 
 /// A heading and a line for each SA; nothing if there are none.
@@ -9,7 +9,8 @@ pub(super) fn text(done: &ApplyConfigResponse, is_trial: bool) -> String {
     let listed = done.losses.len() as u64;
     let mut text = match (count, is_trial) {
         (0, _) => return String::new(),
-        (_, true) => format!("{count} SAs would lose access:\n"),
+        (_, true) => format!("{} would lose access:\n", counted(count, "SA")),
+        (1, false) => "1 SA loses access, and is being ended:\n".to_owned(),
         (_, false) => format!("{count} SAs lose access, and are being ended:\n"),
     };
     text.extend(done.losses.iter().map(line));

@@ -7,16 +7,15 @@ use super::{
     error::CtlError,
     error_message, losses, refusal,
     tables::either,
-    texts, timed, warned, warnings_of, with_remarks,
+    timed, warned, warnings_of, with_remarks,
 };
 use crate::{output::is_stdout, password};
 use evergate_files::Readers;
 use evergate_proto::admin::{
-    AddSiteRequest, GetPeerSettingsRequest, ListVendorsRequest, RemoveSiteRequest,
-    UpdateSiteRequest,
+    AddSiteRequest, AddSiteResponse, GetPeerSettingsRequest, ListVendorsRequest, PeerSettings,
+    RemoveSiteRequest, UpdateSiteRequest,
 };
 use evergate_provision::site_key::{random_key, with_key};
-use ipnet::IpNet;
 use serde_json::json;
 use std::{
     net::IpAddr,
@@ -72,10 +71,10 @@ pub(super) struct AddArgs {
     peer: Option<String>,
     /// The networks behind the other gateway
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', required = true)]
-    remote_net: Vec<IpNet>,
+    remote_net: Vec<String>,
     /// The networks on this side; by default those of the gateway's inner addresses
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
-    local_net: Vec<IpNet>,
+    local_net: Vec<String>,
     /// The address at which the other gateway reaches this one, which is also our identity; by
     /// default the gateway's own. Behind a NAT, give the public address
     #[arg(long)]
@@ -99,6 +98,12 @@ pub(super) struct AddArgs {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(group(
+    clap::ArgGroup::new("change")
+        .args(["peer", "remote_net", "local_net", "peer_id", "secret_file"])
+        .required(true)
+        .multiple(true)
+))]
 pub(super) struct SetArgs {
     /// The name of the connection
     name: String,
@@ -108,10 +113,10 @@ pub(super) struct SetArgs {
     peer: Option<String>,
     /// All networks behind the other gateway
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
-    remote_net: Vec<IpNet>,
+    remote_net: Vec<String>,
     /// All networks on this side
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
-    local_net: Vec<IpNet>,
+    local_net: Vec<String>,
     /// The other gateway's identity, or "" for its address
     #[arg(long, value_name = "IDENTITY")]
     peer_id: Option<String>,
@@ -184,8 +189,8 @@ async fn set(
         name: wanted.name.clone(),
         peer: wanted.peer.clone(),
         peer_id: wanted.peer_id.clone(),
-        remote_networks: texts(&wanted.remote_net),
-        local_networks: texts(&wanted.local_net),
+        remote_networks: wanted.remote_net.clone(),
+        local_networks: wanted.local_net.clone(),
         secret: secret
             .map(|key| key.as_str().to_owned())
             .unwrap_or_default(),
@@ -193,7 +198,12 @@ async fn set(
     };
     let done = client.update_site(timed(arguments, request)).await;
     let done = done.map_err(|status| refusal(arguments, &status, &ARGUMENTS))?;
-    Ok(edited(arguments, done.get_ref(), &wanted.terms))
+    let text = edited(arguments, done.get_ref(), &wanted.terms);
+    if !done.get_ref().changed || wanted.terms.dry_run {
+        return Ok(text);
+    }
+    let advice = "Make the same change at the other end; `evergate ctl site settings` prints its settings.\n";
+    Ok(with_remarks(arguments, text, advice))
 }
 
 fn read_key(file: &Path) -> Result<Zeroizing<String>, CtlError> {
@@ -217,8 +227,8 @@ async fn add(
     let request = |terms: &ChangeArgs| AddSiteRequest {
         name: wanted.name.clone(),
         peer: wanted.peer.clone().unwrap_or_default(),
-        remote_networks: texts(&wanted.remote_net),
-        local_networks: texts(&wanted.local_net),
+        remote_networks: wanted.remote_net.clone(),
+        local_networks: wanted.local_net.clone(),
         address: wanted.address.map(|a| a.to_string()).unwrap_or_default(),
         peer_id: wanted.peer_id.clone().unwrap_or_default(),
         secret: key.as_str().to_owned(),
@@ -275,6 +285,22 @@ async fn add(
             "the site was added, but {error}; `ctl site settings` shows its final settings"
         )));
     }
+    let site = AddSiteResponse {
+        peer_settings: Some(PeerSettings { text, ..settings }),
+        ..site
+    };
+    Ok(added(arguments, wanted, site, &key, warnings))
+}
+
+/// The output for a new site. The settings for its other end have the key already.
+fn added(
+    arguments: &CtlArgs,
+    wanted: &AddArgs,
+    site: AddSiteResponse,
+    key: &str,
+    mut warnings: Vec<String>,
+) -> String {
+    let settings = site.peer_settings.unwrap_or_default();
     let done = site.applied.unwrap_or_default();
     warnings.extend(warnings_of(Some(&done)));
     let mut remarks = format!(
@@ -290,11 +316,16 @@ async fn add(
     let value = json!({
         "connection": wanted.name, "address": site.address, "peer_id": site.peer_id,
         "local_networks": site.local_networks, "remote_networks": site.remote_networks,
-        "secret": key.as_str(), "ike_proposal": site.ike_proposal,
-        "esp_proposal": site.esp_proposal, "warnings": warnings, "settings": text,
+        "secret": key, "ike_proposal": site.ike_proposal,
+        "esp_proposal": site.esp_proposal, "warnings": warnings, "settings": settings.text,
         "instructions": settings.instructions,
     });
-    let text = if file.is_some() { String::new() } else { text };
+    let is_in_file = wanted.out.as_deref().is_some_and(|file| !is_stdout(file));
+    let text = if is_in_file {
+        String::new()
+    } else {
+        settings.text
+    };
     let text = with_remarks(arguments, text, &remarks);
-    Ok(either(arguments.json, &value, text))
+    either(arguments.json, &value, text)
 }
