@@ -25,7 +25,8 @@ const BY_TEXT: &str = "const all = within => [...document.querySelectorAll(withi
 /// Finds a field by the first text in its label, which a hint may follow.
 const BY_LABEL: &str = "const own = l => [...l.childNodes].map(n => n.textContent.trim());
     return [...document.querySelectorAll('label')]
-        .find(l => own(l).find(text => text) === arguments[0])?.control ?? null";
+        .find(l => own(l).find(text => text) === arguments[0])?.control
+        ?? document.querySelector(`select[aria-label='${CSS.escape(arguments[0])}']`)";
 
 /// Finds an option of a list by the start of its text.
 const OPTION: &str =

@@ -199,6 +199,35 @@ impl Administrator<'_> {
         self.run_shown("--help").map(drop)
     }
 
+    fn changes_the_setup(&mut self) -> Result<()> {
+        let setup = [
+            ("Remote access", "People"),
+            ("Sign-in and setup", "Sign-in"),
+        ];
+        self.go(&setup)?;
+        self.go(&[("Edit company", "Edit the provider")])?;
+        self.fill(&[("Groups", r#"staff, "cn=it,dc=example""#)])?;
+        self.browser.click("Review")?;
+        self.apply("provider-edit")?;
+        self.browser.wait_for("#setup", r#""cn=it,dc=example""#)?;
+        self.go(&[("Edit company", "Edit the provider")])?;
+        self.browser.click("Review")?;
+        self.browser.wait_for("#review", "No difference")?;
+        self.go(&setup)?;
+        self.go(&[("Edit the portal", "Edit the portal")])?;
+        self.fill(&[("Title", "Example's VPN")])?;
+        self.browser.click("Review")?;
+        self.apply("portal-edit")?;
+        self.browser.wait_for("#setup", "Example's VPN")?;
+        self.go(&[("Activity", "Activity")])?;
+        self.browser.wait_for("#list", "branch")?;
+        self.browser.select("Kind of events", "Cluster")?;
+        self.browser.click("Show")?;
+        until(secs(10), "only the cluster's events are listed", || {
+            Ok(!self.browser.wait_for("#list", G)?.contains("branch"))
+        })
+    }
+
     fn gives_a_group_one_server(&mut self) -> Result<()> {
         self.go(&[
             ("Remote access", "People"),
@@ -315,6 +344,26 @@ impl Administrator<'_> {
         self.sees("replacement", "#steps li:first-child", "Done")
             .map(drop)
     }
+
+    fn begins_to_exchange(&self, name: &str) -> Result<()> {
+        self.go(&[
+            ("Cluster", "Cluster"),
+            (&format!("Replace {name}"), "Replace the host"),
+        ])?;
+        self.fill(&[
+            ("Name of the new host", "m4"),
+            ("Its address and port", "10.77.0.14:4510"),
+        ])?;
+        self.browser.click("Show the steps for a running host")?;
+        let command = self.browser.wait_for("#step-1", "m4")?;
+        ensure!(!self.browser.wait_for("#steps", "")?.contains("Done"));
+        self.member
+            .ctl(&Vec::from_iter(command.split(' ').skip(2)))?;
+        self.browser.wait_for("#steps li:first-child", "Done")?;
+        self.browser
+            .wait_for("#steps li:nth-child(2)", "Not yet")
+            .map(drop)
+    }
 }
 
 fn does_all_jobs(by_keyboard: bool) -> Result<()> {
@@ -347,6 +396,7 @@ fn does_all_jobs(by_keyboard: bool) -> Result<()> {
     let portals = (0..MEMBERS).map(|n| portal::start(lab, &host(n), &trio.members[n]));
     let _portals = portals.collect::<Result<Vec<_>>>()?;
     ada.connects_a_provider(&provider)?;
+    ada.changes_the_setup()?;
     ada.gives_a_group_one_server()?;
     ada.invites_somebody()?;
     let laptop = ada.gets_a_new_device(&provider)?;
@@ -354,6 +404,7 @@ fn does_all_jobs(by_keyboard: bool) -> Result<()> {
     ada.asks_what_she_reaches()?;
     ada.removes_the_lost_laptop(&laptop)?;
     ada.begins_to_replace(&format!("m{}", (here + 1) % MEMBERS + 1))?;
+    ada.begins_to_exchange(&format!("m{}", (here + 2) % MEMBERS + 1))?;
     ada.tour.verdict()?;
     trio.lab.passed();
     Ok(())

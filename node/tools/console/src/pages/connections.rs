@@ -85,10 +85,13 @@ pub(super) fn state(connection: &Connection) -> show::Badge {
                 tone: "warn",
             }
         }
-        TunnelState::Down if connection.remote_access && !has_outage(connection) => show::Badge {
-            text: "Nobody is connected",
-            tone: "plain",
-        },
+        TunnelState::Down if connection.remote_access && !has_outage(connection) => {
+            let (text, tone) = match connection.last_failure {
+                Some(_) => ("The last login failed", "warn"),
+                None => ("Nobody is connected", "plain"),
+            };
+            show::Badge { text, tone }
+        }
         state if state == TunnelState::Up || has_outage(connection) => {
             show::observed(connection.observed.as_ref())
         }

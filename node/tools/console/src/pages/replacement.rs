@@ -21,13 +21,21 @@ fn step(text: &str, command: impl ToString, is_done: Option<bool>) -> Step {
     }
 }
 
+/// What the cluster forgets of a host with its removal, so that the page's address has to keep it.
+#[derive(Clone, Copy)]
+struct OldHost<'a> {
+    /// A new host may get its name, but never its key. Empty until an upgrade from 0.1.0 is
+    /// finalised.
+    key: &'a str,
+    is_arbiter: bool,
+}
+
 #[derive(Template)]
 #[template(path = "replacement.html")]
 struct Replacement<'a> {
     visit: &'a Visit,
     name: &'a str,
-    /// The key of the old host. A new host may get its name, but never its key.
-    key: &'a str,
+    old: OldHost<'a>,
     /// None until the person has said whether the host is lost.
     steps: Vec<Step>,
 }
@@ -36,30 +44,31 @@ fn votes(member: &Member) -> bool {
     member.voter && member.stage() == MemberStage::Unspecified
 }
 
-fn for_lost_host(members: &[Member], name: &str, key: &str) -> Vec<Step> {
+fn for_lost_host(members: &[Member], name: &str, old: OldHost<'_>) -> Vec<Step> {
     let namesake = members.iter().find(|member| member.name == name);
-    let new = namesake.filter(|member| member.keys.first().is_some_and(|own| own != key));
-    let arbiter = namesake.is_some_and(|member| member.arbiter);
+    let new = namesake.filter(|member| member.keys.first().is_some_and(|key| key != old.key));
+    // Without keys, the new host cannot be told from the old one.
+    let seen = |is_done| (!old.key.is_empty()).then_some(is_done);
     vec![
         step(
             &format!("On another member, remove {name}. That revokes its key."),
             Command::new("member remove").word(name),
-            Some(namesake.is_none() || new.is_some()),
+            seen(namesake.is_none() || new.is_some()),
         ),
         step(
             "There, make a token. It works once, within an hour.",
-            Command::new("member invite").flag("--arbiter", arbiter),
-            new.map(|_| true),
+            Command::new("member invite").flag("--arbiter", old.is_arbiter),
+            new.and(seen(true)),
         ),
         step(
-            &format!("Give the new host the name {name}, install Evergate, and join."),
-            "evergate join TOKEN",
-            Some(new.is_some()),
+            "Install Evergate on the new host, and join.",
+            Command::of_program("join TOKEN --name").word(name),
+            seen(new.is_some()),
         ),
         step(
             "The new member catches up, and votes.",
             "",
-            Some(new.is_some_and(votes)),
+            seen(new.is_some_and(votes)),
         ),
     ]
 }
@@ -102,21 +111,25 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Page {
         .await?
         .members;
     let query = &visit.query;
-    let mut key = query.get("key");
+    let mut old = OldHost {
+        key: query.get("key"),
+        is_arbiter: query.has("arbiter"),
+    };
     let steps = if query.has("lost") {
-        for_lost_host(&members, &name, key)
+        for_lost_host(&members, &name, old)
     } else if query.has("new") {
         for_running_host(&members, &name, query.get("new"), query.get("address"))
     } else {
-        let old = members.iter().find(|member| member.name == name);
-        let old = old.ok_or_else(|| Failure::not_found("There is no such member."))?;
-        key = old.keys.first().map_or("", |key| key);
+        let member = members.iter().find(|member| member.name == name);
+        let member = member.ok_or_else(|| Failure::not_found("There is no such member."))?;
+        old.key = member.keys.first().map_or("", |key| key);
+        old.is_arbiter = member.arbiter;
         Vec::new()
     };
     visit.render(&Replacement {
         visit: &visit,
         name: &name,
-        key,
+        old,
         steps,
     })
 }
@@ -124,6 +137,17 @@ pub(super) async fn page(visit: Visit, Path(name): Path<String>) -> Page {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ARBITER: OldHost<'_> = OldHost {
+        key: "old",
+        is_arbiter: true,
+    };
+
+    #[test]
+    fn the_successor_of_an_arbiter_that_is_removed_gets_no_keys() {
+        let invitation = &for_lost_host(&[], "a", ARBITER)[1];
+        assert_eq!(invitation.command, "evergate ctl member invite --arbiter");
+    }
 
     fn member(name: &str, key: &str, stage: MemberStage) -> Member {
         Member {
@@ -146,7 +170,7 @@ mod tests {
     fn a_step_is_done_only_once_the_members_show_it() {
         use MemberStage::{Invited, Joining, Unspecified as Full};
         let old = member("a", "old", Full);
-        let lost = |members: &[Member]| done(&for_lost_host(members, "a", "old"));
+        let lost = |members: &[Member]| done(&for_lost_host(members, "a", ARBITER));
         assert_eq!(lost(std::slice::from_ref(&old)), 0);
         assert_eq!(lost(&[]), 1);
         assert_eq!(lost(&[member("a", "new", Joining)]), 3);

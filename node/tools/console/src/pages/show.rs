@@ -48,9 +48,13 @@ pub(super) fn device_kind(format: &str) -> &str {
     }
 }
 
-/// All values of a form's field, between commas.
+/// All values of a form's field, between commas. One that has a comma is in double quotes.
 pub(super) fn listed(form: &super::fields::Fields, name: &str) -> String {
-    Vec::from_iter(form.all(name).map(str::trim)).join(", ")
+    let quoted = |item: &str| match item.contains(',') {
+        true => format!("\"{item}\""),
+        false => item.to_owned(),
+    };
+    Vec::from_iter(form.all(name).map(quoted)).join(", ")
 }
 
 pub(super) fn ike_spi(spi: impl Number) -> String {

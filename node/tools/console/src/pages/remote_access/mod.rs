@@ -8,7 +8,7 @@ mod setup;
 
 pub(super) use providers::{TEST, finish_test};
 
-use super::{Console, Failure, fields::Fields, one, visit::Visit};
+use super::{Console, Failure, fields::Fields, one, show, visit::Visit};
 use axum::Router;
 use evergate_proto::admin::{GetRemoteAccessRequest, RemoteAccess};
 use std::collections::BTreeSet;
@@ -31,15 +31,30 @@ pub(super) async fn state(visit: &Visit) -> Result<RemoteAccess, Failure> {
     Ok(one(visit.api().get_remote_access(GetRemoteAccessRequest {})).await?)
 }
 
-/// The names in all fields of this name, between commas. Names may have spaces.
+/// The names in a field, between commas. Names may have spaces, and within double quotes commas.
 fn names(form: &Fields, field: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let all = form
-        .all(field)
-        .flat_map(|text| text.split(','))
-        .map(str::trim);
+    let mut is_quoted = false;
+    let is_separator = |c: char| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    };
+    let all = form.get(field).split(is_separator);
+    let all = all.map(|name| name.trim().trim_matches('"'));
     let new = all.filter(|name| !name.is_empty() && seen.insert(*name));
     new.map(str::to_owned).collect()
+}
+
+/// An entry's fields, with each of these lists as one text that [`names`] reads.
+fn with_lists(entry: &Fields, lists: &[&str]) -> Fields {
+    let mut form = Fields::default();
+    for (key, value) in entry.pairs().filter(|(key, _)| !lists.contains(key)) {
+        form.add(key, value);
+    }
+    for list in lists {
+        form.add(list, &show::listed(entry, list));
+    }
+    form
 }
 
 /// The groups that a form offers, each with whether it is chosen.
@@ -48,4 +63,19 @@ fn group_choices<'a>(state: &'a RemoteAccess, form: &'a Fields) -> Vec<(&'a str,
     let known = BTreeSet::from_iter(state.groups.iter().map(String::as_str));
     let all = known.union(&chosen);
     all.map(|group| (*group, chosen.contains(group))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_a_comma_is_sent_back_as_it_was_shown() {
+        let groups = ["staff", "cn=admins,dc=example", "a b"];
+        let mut entry = Fields::default();
+        for group in groups {
+            entry.add("groups", group);
+        }
+        assert_eq!(names(&with_lists(&entry, &["groups"]), "groups"), groups);
+    }
 }

@@ -1,6 +1,6 @@
 //! The form for an OpenID provider, and a sign-in that tests its settings.
 
-use super::{names, setup::SETUP};
+use super::{names, setup::SETUP, with_lists};
 use crate::pages::{
     Console, Page,
     command::Command,
@@ -95,6 +95,7 @@ async fn new_form(visit: Visit) -> Page {
 async fn edit_form(visit: Visit) -> Page {
     visit.needs(Role::Administrator)?;
     let provider = entry::read(&visit, KIND, visit.query.get("name")).await?;
+    let provider = with_lists(&provider, &["allow_groups", "allow_domains"]);
     show_form(&visit, task(&visit, &provider)).await
 }
 

@@ -198,6 +198,7 @@ async fn new_form(visit: Visit) -> Page {
 async fn edit_form(visit: Visit) -> Page {
     visit.needs(Role::Administrator)?;
     let rule = entry::read(&visit, KIND, visit.query.get("name")).await?;
+    let rule = super::with_lists(&rule, &["users", "sources"]);
     let rows = rule.all("to").map(show::selector_parts).collect();
     show_form(&visit, task(&visit, &rule), rows).await
 }
