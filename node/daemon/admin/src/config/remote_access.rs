@@ -3,7 +3,9 @@
 use super::{
     DocumentError, PolicyCall,
     entries::{Entries, refused},
-    sites::site::{Violations, local_networks, networks, outer, route_advice, texts, unclaimed},
+    sites::site::{
+        Violations, local_networks, networks, outer, own_networks, route_advice, texts, unclaimed,
+    },
 };
 use crate::{access::audit::Audited, pki};
 use evergate_api::{AdminError, blocking};
@@ -16,7 +18,7 @@ use evergate_proto::admin::{
     EnableRemoteAccessResponse, GatewayCertificate, IssueCertificateRequest, RemoteAccess,
     change_users_ca_request::Change,
 };
-use evergate_provision::{authority::HolderKey, site_key::is_plain};
+use evergate_provision::authority::{HolderKey, check_gateway_name};
 use evergate_state::State;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
@@ -127,8 +129,11 @@ fn checked(
         "" if request.acme.is_some() => Err("a public CA needs a host name".to_owned()),
         "" => own_address(present)
             .ok_or_else(|| "the host name or address that devices connect to is needed".into()),
-        name if is_plain(name) || name.parse::<IpAddr>().is_ok() => Ok(name.to_owned()),
-        name => Err(format!("{name:?} is neither a host name nor an address")),
+        name => {
+            let permit = Some(request.permit.to_lowercase()).filter(|domain| !domain.is_empty());
+            let checked = check_gateway_name(&name.to_lowercase(), permit.as_slice());
+            checked.map(|()| name.to_owned()).map_err(|e| e.to_string())
+        }
     };
     let name = wrong.check("name", name);
     let local = wrong.check(
@@ -137,7 +142,9 @@ fn checked(
     );
     let pool = Some(&request.pool[..]).filter(|pool| !pool.is_empty());
     let pool = networks(&[pool.unwrap_or(DEFAULT_POOL).to_owned()]);
-    let pool = wrong.check("pool", pool.and_then(|pool| unclaimed(present, NAME, pool)));
+    let pool = pool.and_then(|pool| unclaimed(present, NAME, pool));
+    let pool = pool.and_then(|pool| beside_hosts(present, local.as_deref(), pool));
+    let pool = wrong.check("pool", pool);
     for server in &request.dns {
         let parsed = server.parse::<IpAddr>();
         wrong.check(
@@ -164,6 +171,26 @@ fn checked(
         },
         pool: pool.concat(),
     })
+}
+
+/// Refuses a pool that has a gateway's address, or all local networks. A pool may be a part of a
+/// local network, or one of several.
+fn beside_hosts(
+    policy: &Policy,
+    local: Option<&[IpNet]>,
+    pool: Vec<IpNet>,
+) -> Result<Vec<IpNet>, String> {
+    let is_taken = |other: &IpNet| pool.iter().any(|net| net.contains(other));
+    if let Some(own) = own_networks(policy)
+        .map(IpNet::addr)
+        .find(|own| is_taken(&IpNet::from(*own)))
+    {
+        Err(format!("the pool has {own}, the gateway's own address"))
+    } else if local.is_some_and(|all| all.iter().all(is_taken)) {
+        Err("the pool has all addresses of the networks that users are to reach".into())
+    } else {
+        Ok(pool)
+    }
 }
 
 fn pool_of(request: &EnableRemoteAccessRequest, addresses: &str) -> Table {
@@ -307,5 +334,11 @@ pub(super) mod tests {
             ..request()
         };
         assert_eq!(fields(wrong), ["domains"]);
+        let wrong = EnableRemoteAccessRequest {
+            permit: "example.com".into(),
+            pool: "10.1.0.0/16".into(),
+            ..request()
+        };
+        assert_eq!(fields(wrong), ["name", "pool"]);
     }
 }

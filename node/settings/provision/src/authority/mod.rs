@@ -16,7 +16,7 @@ mod templates;
 mod tests;
 
 pub use keys::{HolderKey, KeyType};
-pub use signer::Signer;
+pub use signer::{Signer, check_gateway_name};
 
 use crate::{
     AuthorityError,

@@ -35,6 +35,29 @@ pub struct Signer {
     issuer: Issuer<'static, AuthorityKey>,
 }
 
+/// Whether name constraints with these domains permit a DNS name.
+fn permits(permitted: &[String], name: &str) -> bool {
+    permitted.is_empty() || permitted.iter().any(|domain| is_within(name, domain))
+}
+
+/// Checks that a CA that is limited to these domains, or to none, can certify a gateway's name.
+/// Both are in lower case.
+///
+/// # Errors
+/// If the name is neither an address nor a host name within one of the domains.
+pub fn check_gateway_name(name: &str, permitted: &[String]) -> Result<(), AuthorityError> {
+    if !crate::is_host(name) {
+        return Err(invalid_name(name, "a host name or an IP address"));
+    }
+    if !permits(permitted, name) && name.parse::<IpAddr>().is_err() {
+        return Err(AuthorityError::NotPermitted {
+            name: name.to_owned(),
+            permitted: permitted.join(", "),
+        });
+    }
+    Ok(())
+}
+
 impl Signer {
     /// Reads a CA from its certificate and its key in PKCS #8, both in DER.
     ///
@@ -181,11 +204,6 @@ impl Signer {
         &self.issuer
     }
 
-    /// Whether the CA's name constraints permit a DNS name.
-    fn permits(&self, name: &str) -> bool {
-        self.permitted.is_empty() || self.permitted.iter().any(|domain| is_within(name, domain))
-    }
-
     pub(super) fn gateway_params(
         &self,
         names: &[String],
@@ -194,20 +212,12 @@ impl Signer {
         let names = Vec::from_iter(names.iter().map(|name| canonical(name)));
         let first = names.first().map_or("", String::as_str);
         for name in names.iter().map(String::as_str).chain([first]) {
-            if !crate::is_host(name) {
-                return Err(invalid_name(name, "a host name or an IP address"));
-            }
-            if !self.permits(name) && name.parse::<IpAddr>().is_err() {
-                return Err(AuthorityError::NotPermitted {
-                    name: name.to_owned(),
-                    permitted: self.permitted.join(", "),
-                });
-            }
+            check_gateway_name(name, &self.permitted)?;
         }
         Ok(templates::gateway(
             first,
             &names,
-            |name| self.permits(name),
+            |name| permits(&self.permitted, name),
             days,
         )?)
     }
@@ -223,7 +233,7 @@ impl Signer {
                 "up to 64 letters, digits and . _ - +, or an e-mail address",
             ));
         }
-        if !is_email(name) && !self.permits(name) {
+        if !is_email(name) && !permits(&self.permitted, name) {
             let expected =
                 "an e-mail address such as dave@example.org, since the authority is limited";
             return Err(invalid_name(name, expected));

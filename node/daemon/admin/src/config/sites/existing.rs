@@ -2,7 +2,9 @@
 
 use super::{
     entry,
-    site::{Violations, blame, check_identity, check_peer, networks, texts, unclaimed, weakness},
+    site::{
+        Violations, blame, check_identity, check_peer, networks, remote_networks, texts, weakness,
+    },
 };
 use crate::{config::DocumentError, lookup, peer_settings::whole_networks};
 use evergate_api::AdminError;
@@ -147,7 +149,8 @@ impl Updates {
         };
         let peer = new.peer.as_ref().unwrap_or(&before.peer);
         if *peer != before.peer {
-            self.wrong.check("peer", check_peer(peer, None, own));
+            self.wrong
+                .check("peer", check_peer(present, peer, None, own));
             let addresses = Vec::from_iter((!peer.is_empty()).then_some(peer.as_str()));
             self.connection.set(&["remote_addrs"], addresses);
             // Only the other end can start a tunnel while it has no fixed address.
@@ -212,7 +215,7 @@ impl Updates {
         if differs(&new.remote_networks, &before.remote_networks) {
             let checked = networks(&new.remote_networks).and_then(|all| {
                 let is_new = |net: &&IpNet| !before.remote_networks.contains(&net.to_string());
-                unclaimed(
+                remote_networks(
                     present,
                     &new.name,
                     all.iter().filter(is_new).copied().collect(),

@@ -74,7 +74,10 @@ impl Site {
         let cloud = vendor.and_then(|vendor| vendor.cloud_address);
         wrong.check("name", check_name(policy, name, cloud.is_some()));
         let address = own_address(policy, request);
-        wrong.check("peer", check_peer(peer, cloud, address.clone().ok()));
+        wrong.check(
+            "peer",
+            check_peer(policy, peer, cloud, address.clone().ok()),
+        );
         let address = wrong.check("address", address);
         let sources = [("peer_id", &request.peer_id), ("peer", peer)];
         let given = sources.into_iter().find(|(_, text)| !text.is_empty());
@@ -91,7 +94,7 @@ impl Site {
             local_networks(policy, &request.local_networks),
         );
         let remote =
-            networks(&request.remote_networks).and_then(|all| unclaimed(policy, name, all));
+            networks(&request.remote_networks).and_then(|all| remote_networks(policy, name, all));
         let remote = wrong.check("remote_networks", remote);
         for (field, all) in [
             ("local_networks", &request.local_networks),
@@ -293,6 +296,29 @@ pub(crate) fn outer(policy: &Policy) -> &[IpNet] {
         .map_or(&[][..], |gateway| &gateway.outer[..])
 }
 
+/// The outer and inner addresses of all virtual gateways, with the lengths of their prefixes.
+pub(crate) fn own_networks(policy: &Policy) -> impl Iterator<Item = &IpNet> {
+    let gateways = policy.gateways.iter();
+    gateways.flat_map(|gateway| gateway.outer.iter().chain(&gateway.inner))
+}
+
+/// Refuses networks behind a peer that would cut off hosts on a gateway's inner link.
+pub(super) fn remote_networks(
+    policy: &Policy,
+    site: &str,
+    all: Vec<IpNet>,
+) -> Result<Vec<IpNet>, String> {
+    for link in policy.gateways.iter().flat_map(|gateway| &gateway.inner) {
+        if let Some(net) = all.iter().find(|net| link.contains(*net)) {
+            return Err(format!(
+                "{net} is in {}, the gateway's own network",
+                link.trunc()
+            ));
+        }
+    }
+    unclaimed(policy, site, all)
+}
+
 fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), String> {
     if name.is_empty() {
         Err("a name is needed".into())
@@ -313,6 +339,7 @@ fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), Str
 }
 
 pub(super) fn check_peer(
+    policy: &Policy,
     peer: &str,
     cloud_address: Option<&str>,
     own: Option<IpAddr>,
@@ -324,10 +351,12 @@ pub(super) fn check_peer(
             .take(1)
             .all(|top| top.parse::<u32>().is_ok());
     match (peer.parse::<IpAddr>(), cloud_address) {
-        (Ok(ip), _) if ip.is_unspecified() || ip.is_multicast() => {
+        (Ok(ip), _) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
             Err(format!("{ip} is not the address of one host"))
         }
-        (Ok(ip), _) if Some(ip) == own => Err(format!("{ip} is this gateway's own address")),
+        (Ok(ip), _) if Some(ip) == own || own_networks(policy).any(|net| net.addr() == ip) => {
+            Err(format!("{ip} is this gateway's own address"))
+        }
         (Ok(_), _) => Ok(()),
         (Err(_), Some(how)) => Err(format!("the cloud's address is needed: {how}")),
         (Err(_), None) if peer.is_empty() || is_name => Ok(()),
@@ -413,12 +442,17 @@ pub(crate) fn local_networks(policy: &Policy, given: &[String]) -> Result<Vec<Ip
     }
 }
 
-/// Refuses networks that a pool has, or a connection or an interface other than the site's own.
+/// Refuses networks that no host can have, and those that a pool has, or a connection or an
+/// interface other than the site's own.
 pub(crate) fn unclaimed(
     policy: &Policy,
     site: &str,
     remote: Vec<IpNet>,
 ) -> Result<Vec<IpNet>, String> {
+    let is_special = |net: &&IpNet| net.addr().is_loopback() || net.addr().is_multicast();
+    if let Some(net) = remote.iter().find(is_special) {
+        return Err(format!("{net} is not a network of other hosts"));
+    }
     // A default route, as of a route-based tunnel, gives way to any network.
     let clashes =
         |taken: &IpNet| taken.prefix_len() > 0 && remote.iter().any(|net| overlap(net, taken));

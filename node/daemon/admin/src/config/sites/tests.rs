@@ -174,3 +174,25 @@ fn a_change_keeps_the_identity_of_a_moving_peer_and_the_networks_of_other_sites(
     };
     assert_eq!(fields(with_itself), ["peer", "remote_networks"]);
 }
+
+#[test]
+fn a_site_cannot_take_the_gateways_place() {
+    let mut policy = parsed("");
+    policy.gateways = vec![evergate_ike::policy::GatewayConfig {
+        id: evergate_model::GatewayId(1),
+        name: "g".into(),
+        outer: Vec::new(),
+        inner: vec!["10.10.2.1/24".parse().unwrap()],
+        forwarded: None,
+        hook: None,
+        shared: false,
+    }];
+    for network in ["10.10.2.64/26", "127.0.0.0/8"] {
+        let request = AddSiteRequest {
+            peer: "10.10.2.1".into(),
+            remote_networks: vec![network.into()],
+            ..request("")
+        };
+        assert_eq!(wrong_fields(&policy, &request), ["peer", "remote_networks"]);
+    }
+}
