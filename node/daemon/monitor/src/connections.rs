@@ -40,9 +40,9 @@ pub(crate) fn observation(view: &View, node: &MemberContext, name: &str) -> Opti
     });
     let is_current = match seen.state() {
         TrafficState::Down => live < node.policy().connection(name)?.children.len(),
-        _ => live > 0,
+        _ => live > 0 || seen.outage,
     };
-    (is_current || seen.outage).then_some(seen)
+    is_current.then_some(seen)
 }
 
 /// Derives the states of the connections that are in doubt, and returns the outages.
