@@ -144,6 +144,6 @@ fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
         );
     }
     for fault in before.difference(now) {
-        log!(UplinkRecovered, "uplink recovered: {fault}");
+        log!(UplinkRecovered, "this fault has ended: {fault}");
     }
 }
