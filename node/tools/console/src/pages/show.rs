@@ -48,10 +48,10 @@ pub(super) fn device_kind(format: &str) -> &str {
     }
 }
 
-/// All values of a form's field, between commas. One that has a comma is in double quotes.
+/// All values of a form's field, between commas, and quoted where needed (RFC 4180 §2).
 pub(super) fn listed(form: &super::fields::Fields, name: &str) -> String {
-    let quoted = |item: &str| match item.contains(',') {
-        true => format!("\"{item}\""),
+    let quoted = |item: &str| match item.contains([',', '"']) || item.trim() != item {
+        true => format!("\"{}\"", item.replace('"', "\"\"")),
         false => item.to_owned(),
     };
     Vec::from_iter(form.all(name).map(quoted)).join(", ")

@@ -40,9 +40,14 @@ fn names(form: &Fields, field: &str) -> Vec<String> {
         c == ',' && !is_quoted
     };
     let all = form.get(field).split(is_separator);
-    let all = all.map(|name| name.trim().trim_matches('"'));
-    let new = all.filter(|name| !name.is_empty() && seen.insert(*name));
-    new.map(str::to_owned).collect()
+    let all = all.map(str::trim).map(|name| {
+        let quoted = name
+            .strip_prefix('"')
+            .and_then(|rest| rest.strip_suffix('"'));
+        quoted.map_or_else(|| name.to_owned(), |name| name.replace("\"\"", "\""))
+    });
+    all.filter(|name| !name.is_empty() && seen.insert(name.clone()))
+        .collect()
 }
 
 /// An entry's fields, with each of these lists as one text that [`names`] reads.
@@ -70,8 +75,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_a_comma_is_sent_back_as_it_was_shown() {
-        let groups = ["staff", "cn=admins,dc=example", "a b"];
+    fn any_name_is_sent_back_as_it_was_shown() {
+        let groups = ["staff", "cn=admins,dc=example", " a b", "\"c\""];
         let mut entry = Fields::default();
         for group in groups {
             entry.add("groups", group);
