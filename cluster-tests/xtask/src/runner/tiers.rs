@@ -139,6 +139,7 @@ fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
         seeds(1, 200),
         seeds(fresh, 800),
         model_check(suites)?,
+        intruder(suites)?,
         check(Part::Guest, "the guest itself", &[&guest, "--self-check"]),
         of_xtask(Part::Fuzzing, "all targets", &["fuzz"]),
         alone(Part::Upgrade, &["upgrade-from", FIRST_RELEASE]),
@@ -179,6 +180,18 @@ fn seeds(from: u32, count: u32) -> Task {
         &name,
         &["simulate", &options[0], &options[1]],
     )
+}
+
+/// All handshakes, with sequences of two forgeries. The unit tests have some, with single ones.
+fn intruder(suites: &[Suite]) -> Result<Task> {
+    let suite = suites.iter().find(|suite| suite.is("evergate_ike"));
+    let suite = suite.context("cargo has not built the tests of ike")?;
+    let program = suite.program.display().to_string();
+    let command = [program.as_str(), "--include-ignored", "intruder"];
+    Ok(Task {
+        environment: vec![("EVERGATE_DEPTH".to_owned(), "2".to_owned())],
+        ..check(Part::Units, "the intruder", &command)
+    })
 }
 
 /// The large bound. The small one is among the unit tests.

@@ -251,6 +251,20 @@ impl Pair {
         if b { &mut self.b } else { &mut self.a }
     }
 
+    /// Both ends lose all SAs, and the wire its messages.
+    pub(super) fn forget_all(&mut self) {
+        for end in [&mut self.a, &mut self.b] {
+            end.committed.clear();
+            end.events.clear();
+            end.questions.clear();
+            end.paths.clear();
+            end.take_over(self.now);
+        }
+        self.wire.clear();
+        self.sent.clear();
+        self.sealed.clear();
+    }
+
     /// `a` initiates, and everything is delivered.
     pub(super) fn connect(&mut self) {
         self.start();

@@ -102,7 +102,7 @@ pub(super) fn pair(method: EapMethod) -> Pair {
 }
 
 /// A pair in which the gateway signs nothing.
-fn eap_only() -> Pair {
+pub(super) fn eap_only() -> Pair {
     let mut pair = pair(Tls);
     pair.a.policy.connections[0].auth.remote = local(&[Tls]);
     let mut eap = own(&mut pair).clone();

@@ -17,6 +17,7 @@ mod flow;
 mod fragments;
 mod hybrid;
 mod initiation;
+mod intruder;
 mod labels;
 mod methods;
 mod ml_dsa;
