@@ -154,6 +154,19 @@ impl Libreswan {
         })
     }
 
+    /// Ends its SAs, and replaces its `--impair` switches. It does not try again after a failure.
+    pub fn impair(&self, switches: &[&str]) -> Result<()> {
+        self.ask(&["--impair", "none", "--impair", "revival"])?;
+        self.ask(&["--name", "c1", "--terminate"])?;
+        let mut all = switches.iter();
+        all.try_for_each(|switch| self.ask(&["--impair", switch]).map(drop))
+    }
+
+    /// Its log so far.
+    pub fn log(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.process.log_path())?)
+    }
+
     /// Its key as `showhostkey` prints it for a zone file, without the owner's name.
     pub fn ipseckey(&self) -> Result<String> {
         let dir = self.process.log_path().parent().and_then(Path::to_str);
@@ -213,8 +226,7 @@ impl Libreswan {
     /// Waits until the log has this text so many times.
     pub fn logs(&self, text: &str, times: usize) -> Result<()> {
         until(secs(30), text, || {
-            let log = fs::read_to_string(self.process.log_path())?;
-            Ok(log.matches(text).count() >= times)
+            Ok(self.log()?.matches(text).count() >= times)
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Libreswan 4.10 and 5.2 as peers. Both ends have their defaults wherever a drill says nothing.
 
+mod impaired;
+
 use anyhow::ensure;
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
