@@ -46,6 +46,8 @@ pub(super) enum Content {
     Guessed(Vec<Payload>, Guess),
     /// The peer's own earlier message with this index, counted from the latest.
     Earlier(usize),
+    /// The peer's next message, with its valid AUTH, but without announcing the round that follows.
+    NextAsLast,
 }
 
 /// A message that the honest peer would not send now.
@@ -115,6 +117,7 @@ pub(super) fn all(transcript: &[Vec<Payload>], victim_is_b: bool) -> Vec<Forgery
     ];
     let made_up = made_up.map(|(name, payloads)| (name.to_owned(), Content::Payloads(payloads)));
     let mut contents = Vec::from(made_up);
+    contents.push(("next message as the last".to_owned(), Content::NextAsLast));
     contents.extend((0..2).map(|n| (format!("own message -{n}"), Content::Earlier(n))));
     for (n, payloads) in transcript.iter().enumerate() {
         let named = |(name, content)| (format!("message {n} {name}"), content);

@@ -9,7 +9,7 @@ use crate::{
     record::{AnyPhase, Negotiated, Phase, Record},
     sa::{
         IkeSa, Question, SaCommand,
-        auth::{octets_of_initiator, octets_of_responder},
+        auth::{octets_of_initiator, octets_of_responder, rounds::another},
         context,
         tests::bench::{End, Packet, Pair},
     },
@@ -267,6 +267,7 @@ impl Scene {
             Content::Guessed(payloads, guess) => {
                 Vec::from_iter(payloads.iter().cloned().chain(self.auth(payloads, *guess)))
             }
+            Content::NextAsLast => self.next_as_last().unwrap_or_default(),
             Content::Earlier(n) => self
                 .relayed
                 .iter()
@@ -286,6 +287,18 @@ impl Scene {
             forgery.is_response,
             &payloads,
         );
+    }
+
+    fn next_as_last(&self) -> Option<Vec<Payload>> {
+        let next = self
+            .pair
+            .wire
+            .front()
+            .filter(|packet| packet.to_b == self.victim_is_b)?;
+        let (suite, keys) = record(self.victim())?.phase.protection()?;
+        let mut payloads = open(next, suite, keys)?;
+        payloads.remove(payloads.iter().position(|payload| *payload == another())?);
+        Some(payloads)
     }
 
     fn auth(&self, payloads: &[Payload], guess: Guess) -> Option<Payload> {
