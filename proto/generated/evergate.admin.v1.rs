@@ -3536,7 +3536,8 @@ pub struct Connection {
     /// What is observed of the connection: an outage if it has one, or else its best tunnel.
     #[prost(message, optional, tag = "8")]
     pub observed: ::core::option::Option<Observation>,
-    /// Whether the connection is one of remote access: its peers log in as users, or get addresses.
+    /// Whether the connection is one of remote access: its peers log in as users, have access rules,
+    /// or get addresses under more than one identity.
     #[prost(bool, tag = "9")]
     pub remote_access: bool,
     /// Set if the connection has one peer and one tunnel between whole networks.
