@@ -190,10 +190,6 @@ document.addEventListener("submit", async (event) => {
   form.ariaBusy = null;
 });
 
-document.addEventListener("change", (event) => {
-  if (event.target.matches(".filters select")) event.target.form.requestSubmit();
-});
-
 document.addEventListener("click", async (event) => {
   const button = event.target;
   if (button.matches("[data-back]") && history.length > 1) {
