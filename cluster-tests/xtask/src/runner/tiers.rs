@@ -182,16 +182,13 @@ fn seeds(from: u32, count: u32) -> Task {
     )
 }
 
-/// All handshakes, with sequences of two forgeries. The unit tests have some, with single ones.
+/// The slow handshakes. The others are among the unit tests.
 fn intruder(suites: &[Suite]) -> Result<Task> {
     let suite = suites.iter().find(|suite| suite.is("evergate_ike"));
     let suite = suite.context("cargo has not built the tests of ike")?;
     let program = suite.program.display().to_string();
-    let command = [program.as_str(), "--include-ignored", "intruder"];
-    Ok(Task {
-        environment: vec![("EVERGATE_DEPTH".to_owned(), "2".to_owned())],
-        ..check(Part::Units, "the intruder", &command)
-    })
+    let command = [program.as_str(), "--ignored", "intruder"];
+    Ok(check(Part::Units, "the intruder", &command))
 }
 
 /// The large bound. The small one is among the unit tests.
