@@ -4,7 +4,7 @@
 #
 # Guess: yes, because the first network has a source address for the route.
 #
-# So it is with 6.1.0, but Debian 12's 5.9.8 gives up the whole Child SA, also for the first network:
+# So it is with 6.1.0, but Debian 12's 5.9.8 gives up the Child SA, also for the first network:
 #
 #   without an address in the second network: Child SAs: 0
 #   error installing route with policy 10.3.0.0/24 === 10.1.0.2/32 out

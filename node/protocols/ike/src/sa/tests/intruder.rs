@@ -1,9 +1,10 @@
 //! Every message in every state before the authentication ends.
 //!
 //! The intruder has taken part in IKE_SA_INIT, so its messages have valid keys and Message IDs. It
-//! lets the honest peer go on up to some step, and then sends every sequence of its [`messages`], up
-//! to a depth. Until the peer's last proof has arrived, the victim must grant nothing. After each
-//! sequence the honest peer finishes if it can, and the victim must then know it by its own name.
+//! lets the honest peer go on up to some step, and then sends every sequence of its [`messages`],
+//! up to a depth. Until the peer's last proof has arrived, the victim must grant nothing. After
+//! each sequence the honest peer finishes if it can, and the victim must then know it by its own
+//! name.
 
 mod messages;
 mod scene;
