@@ -13,7 +13,7 @@ evergate_catalog::events! {
     WARN JoinRefused = "join-refused",
     /// A member has used its token to join.
     INFO MemberAdmitted = "member-admitted",
-    /// A member has lost its state, and rejoins as a new node.
+    /// A member that has lost its state, or first starts after the founding, joins as a new node.
     INFO MemberRejoins = "member-rejoins",
     /// A new member is added as a learner, and catches up with the log.
     INFO LearnerAdded = "learner-added",

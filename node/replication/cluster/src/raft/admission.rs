@@ -365,7 +365,7 @@ async fn readmit(
         MemberRejoins,
         member = node.name,
         node = id,
-        "{:?} lost its state and rejoins with a new node ID",
+        "{:?} has started without state and joins with a new node ID",
         node.name
     );
     let change = ChangeMembers::Batch(vec![
