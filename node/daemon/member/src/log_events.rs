@@ -108,8 +108,9 @@ evergate_catalog::events! {
     /// [connections](../how-to/connections.md) or learnt routes, so some may stall or break.
     /// Remedy: Run `ctl wait` before a gateway is moved to a member that has just started.
     WARN StreamBehind = "stream-behind",
-    /// The file `replay-edges` is damaged or unreadable. If this member takes a gateway before
-    /// another has served it, packets of the last minute can be replayed until the peers send more.
+    /// The file `replay-edges` is damaged, or cannot be read or written. If this member starts and
+    /// takes a gateway before another has served it, packets of the last minute can be replayed
+    /// until the peers send more.
     /// Remedy: Check the disk.
     WARN ReplayEdgesLost = "replay-edges-lost",
     /// The duration of this member's leases was adapted to [round trips and sync

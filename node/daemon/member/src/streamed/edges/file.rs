@@ -28,6 +28,9 @@ evergate_catalog::limits! {
     pub(super) const MAX_EDGES: usize = 1_048_576;
 }
 
+/// The time after which a file that could not be written is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
 /// Bytes of a slot: SPI, creation time, edge, zeros and a CRC-32. No slot spans two sectors.
 const SLOT: usize = 32;
 /// Bytes of a slot before its checksum.
@@ -185,10 +188,34 @@ impl Shared {
                 }
                 Ok(file)
             });
-            file = written.ok();
-            sync_at = sync_at.filter(|_| file.is_some());
-            self.slots.lock().is_failing = file.is_none();
+            match written {
+                Ok(written) => {
+                    file = Some(written);
+                    self.slots.lock().is_failing = false;
+                }
+                Err(error) => {
+                    sync_at = None;
+                    if !self.prepare_retry(path, &error) {
+                        return;
+                    }
+                }
+            }
         }
+    }
+
+    /// Has all pages written again after a pause: a failed sync does not say which of them the
+    /// kernel has dropped. Returns false if the file was closed meanwhile.
+    fn prepare_retry(&self, path: &Path, error: &io::Error) -> bool {
+        let was_failing = mem::replace(&mut self.slots.lock().is_failing, true);
+        if !was_failing {
+            log!(ReplayEdgesLost, "cannot write {}: {error}", path.display());
+        }
+        let is_open = |slots: &mut Slots| !slots.is_closed;
+        let (mut slots, _) = self
+            .changed
+            .wait_timeout_while(self.slots.lock(), RETRY, is_open);
+        slots.unwritten = (0..slots.all.len().div_ceil(SLOTS_PER_PAGE)).collect();
+        !slots.is_closed
     }
 
     /// Waits for changes, or until a sync is due. Returns the pages to write, or `None` at the end.
@@ -335,9 +362,17 @@ mod tests {
     }
 
     #[test]
-    fn edges_that_cannot_be_written_are_not_promised() {
+    fn edges_that_cannot_be_written_are_not_promised_until_all_are_in_the_file() {
         let directory = tempfile::tempdir().unwrap();
-        let file = EdgeFile::open(directory.path().join("missing/edges")).unwrap();
-        wait_until(|| !file.raise([(256, edge(1, 1))]));
+        let missing = directory.path().join("missing");
+        let path = missing.join("edges");
+        let file = EdgeFile::open(path.clone()).unwrap();
+        let edges = Vec::from_iter((256..1256).map(|spi| (spi, edge(1, 1))));
+        wait_until(|| !file.raise(edges.clone()));
+        std::fs::create_dir(missing).unwrap();
+        wait_until(|| file.raise([(256, edge(1, 2))]));
+        let mut found = Slots::default();
+        read(&path, &mut found).unwrap();
+        assert_eq!(found.all[1..], edges[1..]);
     }
 }
