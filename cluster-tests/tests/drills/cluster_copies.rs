@@ -137,6 +137,12 @@ fn an_empty_clone_takes_no_vote_while_its_member_runs_or_is_away() -> Result<()>
     let text = format!("a clone of {} asks to join", ALL[original]);
     is_named(&trio, leader, original, "clone", &text)?;
     ensure!(rejoins(&trio)? == before);
+    // The clone logs each member's answer once, however often it asks.
+    let count = |member: &Member, event| member.log().map(|log| log.matches(event).count());
+    until(secs(30), "the clone has asked again", || {
+        Ok(count(&trio.members[leader], "join-refused")? >= 10)
+    })?;
+    ensure!(count(&clone, "is this process a copy")? < 10);
 
     trio.members[original].stop()?;
     until(secs(30), "the clone is taken for the member", || {

@@ -301,7 +301,7 @@ impl JoinAdmission {
     /// clone, unless the member has lost its data a moment ago.
     fn turn_away(&self, name: &str) -> EnrolmentError {
         let why = format!(
-            "{name:?} still answers with its state: is this process a copy of that member? This process is not admitted while that member runs"
+            "{name:?} has answered with its state a moment ago: is this process a copy of that member? This process is not admitted while that member runs"
         );
         self.refuse(name, &why);
         EnrolmentError::StillAnswers(why)

@@ -206,6 +206,19 @@ async fn discover(
     }
 }
 
+/// The last reason for which each member has not admitted this one, by its name or address.
+#[derive(Default)]
+struct Refusals(BTreeMap<String, String>);
+
+impl Refusals {
+    fn log_if_new(&mut self, who: String, why: &str) {
+        if self.0.get(&who).is_none_or(|last| last != why) {
+            log!(JoinWaiting, "not admitted yet: {who}: {why}");
+            self.0.insert(who, why.to_owned());
+        }
+    }
+}
+
 /// Queries members until the leader admits this member, which may not be in the membership yet.
 /// Returns the cluster's generation.
 async fn request_admission(
@@ -214,7 +227,7 @@ async fn request_admission(
     request: &JoinRequest,
     known: &KnownMembers,
 ) -> Result<Generation, JoinError> {
-    let mut last_logged = String::new();
+    let mut refusals = Refusals::default();
     loop {
         let seeds = join_config.addresses.iter();
         let pins = join_config.token.as_ref().map(|_| &join_config.pins[..]);
@@ -237,16 +250,10 @@ async fn request_admission(
                         return Ok(from_proto(reply.generation));
                     }
                 }
-                Err(status) => {
-                    let why = format!("{who}: {}", status.message());
-                    if status.is_final() {
-                        return Err(JoinError::Refused(why));
-                    }
-                    if why != last_logged {
-                        log!(JoinWaiting, "not admitted yet: {why}");
-                        last_logged = why;
-                    }
+                Err(status) if status.is_final() => {
+                    return Err(JoinError::Refused(format!("{who}: {}", status.message())));
                 }
+                Err(status) => refusals.log_if_new(who, status.message()),
             }
         }
         time::sleep(RETRY_INTERVAL).await;
@@ -279,21 +286,13 @@ async fn join(
     peers: MemberClients,
     known: KnownMembers,
 ) {
-    let mut last_logged: BTreeMap<String, String> = BTreeMap::new();
+    let mut refusals = Refusals::default();
     while !known.is_committed(request.id) {
         for node in others(&configured, &known.latest(), &request.name) {
             let answer = peers.member(&node).join(request.clone()).await;
             match answer.and_then(|reply| Ok(decode::<MemberList>(&reply.members)?)) {
                 Ok(member_list) => known.update(member_list),
-                Err(status)
-                    if last_logged
-                        .get(&node.name)
-                        .is_some_and(|l| l == status.message()) => {}
-                Err(status) => {
-                    let why = status.message().to_owned();
-                    log!(JoinWaiting, "not admitted yet: {}: {why}", node.name);
-                    last_logged.insert(node.name, why);
-                }
+                Err(status) => refusals.log_if_new(node.name, status.message()),
             }
         }
         time::sleep(RETRY_INTERVAL).await;
