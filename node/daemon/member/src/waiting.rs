@@ -90,7 +90,7 @@ pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Ou
                 // Members are installed one after another, so this is no reason for a warning.
                 let absent = absent.join(", ");
                 reason.send_replace(format!(
-                    "waiting for all members, which the first start of a cluster needs, with no response from {absent}"
+                    "without state, and waiting for all members, which the first start of a cluster needs, with no response from {absent}"
                 ));
                 continue;
             }
