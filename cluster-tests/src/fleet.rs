@@ -81,6 +81,12 @@ impl Fleet {
         self.reload()
     }
 
+    /// The number of peers that have been told to connect, and not to leave.
+    #[must_use]
+    pub fn numbered_peers(&self) -> usize {
+        self.peers.len()
+    }
+
     /// The IKE SAs of each member, according to `ctl members` on one of them.
     pub fn spread(&self, through: usize) -> Result<Vec<u32>> {
         let all: Vec<Value> =

@@ -73,7 +73,7 @@ fn load_that_shifts_and_shifts_back_moves_no_peer_twice() -> Result<()> {
         Ok(overloads(&fleet, first)? > before)
     })?;
     let total = 60 - even[second];
-    let shifted = settled(&fleet, total, |now| now[first] <= now[second] + 2)?;
+    settled(&fleet, total, |now| now[first] <= now[second] + 2)?;
     flow.runs(50, secs(20))?;
     flow.stop().is_lossless()?;
 
@@ -85,7 +85,9 @@ fn load_that_shifts_and_shifts_back_moves_no_peer_twice() -> Result<()> {
     until(secs(60), "the second member is overloaded", || {
         Ok(overloads(&fleet, second)? > before)
     })?;
-    settled(&fleet, total - shifted[first] + 1, |now| now[first] == 1)?;
+    // The peer with the flow stays at the first member.
+    let total = u32::try_from(fleet.numbered_peers())? + 1;
+    settled(&fleet, total, |now| now[first] == 1)?;
     ensure!(fleet.redirects()? == redirects, "a peer was moved again");
     fleet.lab.passed();
     Ok(())
