@@ -278,20 +278,33 @@ fn print_coverage(names: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Writes the first inputs of a target, and returns their directory.
+///
+/// The program also makes a new root CA, under which no chain in the corpus of `certificates` would
+/// be valid. The new root therefore stays only if that corpus is being made from nothing.
+fn write_seeds(name: &str, log: &Path) -> Result<PathBuf> {
+    let root = source("trust/root.der");
+    let old_root = fs::read(&root)?;
+    let (has_passed, _) = finish(start(fuzzer(SEEDS).arg("-runs=0"), log)?, log)?;
+    if name != "certificates" || !files_in(&corpus(name))?.is_empty() {
+        fs::write(root, old_root)?;
+    }
+    ensure!(has_passed, "no seeds were written: see {}", log.display());
+    // The program does not know CARGO_TARGET_DIR.
+    Ok(top().join("target/fuzz/work/seeds").join(name))
+}
+
 /// Replaces the corpus by the fewest inputs with the same coverage. Inputs that once showed a bug
 /// (`found-…`) stay.
 fn minimise(name: &str) -> Result<()> {
     let log = work(&format!("{name}.log"));
-    if !work("seeds").join(name).exists() {
-        let (has_passed, _) = finish(start(fuzzer(SEEDS).arg("-runs=0"), &log)?, &log)?;
-        ensure!(has_passed, "no seeds were written: see {}", log.display());
-    }
+    let seeds = write_seeds(name, &log)?;
     let minimal = tempfile::tempdir_in(work(""))?;
     let mut fuzzer = fuzzer(name);
     fuzzer
         .args(["-max_len=2048", "-use_counters=0", "-set_cover_merge=1"])
         .arg(minimal.path())
-        .args([corpus(name), found(name), work("seeds").join(name)]);
+        .args([corpus(name), found(name), seeds]);
     let (has_passed, output) = finish(start(&mut fuzzer, &log)?, &log)?;
     ensure!(
         has_passed,
