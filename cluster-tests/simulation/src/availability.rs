@@ -30,7 +30,7 @@ const STEP: u64 = 50 * MILLI;
 enum Carrier {
     /// The member that holds the SA: the peer would drop the sequence numbers of an earlier owner.
     Holder,
-    /// Another member, which has a majority.
+    /// A member with a majority, which must first take the SA over or commit its rekey.
     Majority,
     /// No member, or one that is excused for this reason.
     Nobody(&'static str),
@@ -118,8 +118,23 @@ fn interruption(world: &World) -> u64 {
     }
 }
 
+/// Whether a peer sends on the new Child SA of a rekey by the cluster, and no member has installed
+/// that SA. The response must be committed first, which is one of the limits of holdover.
+fn is_ahead_of_commit(world: &World, peer: usize) -> bool {
+    let host = world.scene().members + world.peers()[peer].host;
+    let Some(plane) = world.scene().hosts[host].plane.clone() else {
+        return false;
+    };
+    let keys = plane.promoted_keys();
+    conductor::leak_foreign(plane);
+    let scene = world.scene();
+    keys.into_iter()
+        .any(|key| !scene.checks.has_reservation(key))
+}
+
 fn carrier(world: &World, peer: usize) -> Carrier {
     let layout = world.layout;
+    let needs_commit = is_ahead_of_commit(world, peer);
     let has_majority = |host: &HostId| {
         let reached = (0..layout.first).filter(|other| world.connects(*host, *other, 0));
         reached.count() * 2 > layout.first && !layout.is_arbiter(host + 1)
@@ -140,10 +155,12 @@ fn carrier(world: &World, peer: usize) -> Carrier {
         .any(|host| serves_other_room(host) && is_heard(host))
     {
         Carrier::Nobody("exception: the majority has neighbours too and wins (invariant 2)")
-    } else if ports.is_whole(holder) {
+    } else if ports.is_whole(holder) && !needs_commit {
         Carrier::Holder
     } else if majority.iter().any(|host| ports.is_whole(*host)) {
         Carrier::Majority
+    } else if needs_commit {
+        Carrier::Nobody("exception: the peer sends on a new Child SA that is not committed")
     } else {
         Carrier::Nobody("nobody could serve")
     }

@@ -209,6 +209,11 @@ impl Checks {
         all.push((range.clone(), host));
     }
 
+    /// Whether any host has ever had sequence numbers for this key.
+    pub(crate) fn has_reservation(&self, key: u64) -> bool {
+        self.reserved.contains_key(&key)
+    }
+
     /// Invariant 8: a process does not even try to send without a lease. The exception is a thread
     /// that checked the gate before a pause and sends on resuming; the dead-man switch covers that
     /// case.

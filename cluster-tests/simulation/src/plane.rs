@@ -54,6 +54,8 @@ struct Installed {
     activity: ActivityMarker,
     seen: BTreeSet<u64>,
     received: bool,
+    /// Whether it was installed as the standby SA of a rekey by the other end.
+    was_standby: bool,
     /// The start of a hold that has begun after the installation. Only a move resumes such a hold.
     held_since: Option<u64>,
     /// The member that has relayed the last authentic packet.
@@ -159,6 +161,14 @@ impl Plane {
 
     fn boot_time(&self) -> Duration {
         Duration::from_nanos(conductor::clocks_of(self.process).0)
+    }
+
+    /// The inbound keys of the Child SAs that come from a rekey by the other end, and send now.
+    pub(crate) fn promoted_keys(&self) -> Vec<u64> {
+        let content = self.content();
+        let children = content.children.values();
+        let promoted = children.filter(|c| c.was_standby && c.sa.outbound_active);
+        promoted.map(|c| name_of(&c.sa.key_in)).collect()
     }
 
     /// Handles an inner packet from the protected network, or one that `is_fed`. Returns the
@@ -412,6 +422,7 @@ impl DataPlane for Plane {
             activity: sa.activity.marker(spi_in),
             seen: BTreeSet::new(),
             received: false,
+            was_standby: !sa.outbound_active && !sa.defer_for.is_zero(),
             held_since: None,
             via: None,
             stats: ChildStats::default(),
