@@ -178,6 +178,31 @@ fn a_successor_that_is_cut_off_withdraws_and_the_former_owner_resumes() -> Resul
 }
 
 #[test]
+fn a_split_after_the_death_of_a_host_is_judged_by_a_new_survey() -> Result<()> {
+    let setup = Setup {
+        founders: 5,
+        ..Setup::default()
+    };
+    scenario(setup, |cluster| {
+        let tunnel = cluster.start()?;
+        // This member could be in holdover, so the surveys go on, in slow rounds.
+        cluster.owner(G)?.power_off();
+        let owner = until(secs(10), "another member serves", || cluster.owner(G))?;
+        pass(secs(5));
+        let traffic = Traffic::start()?;
+        for other in cluster.others::<4>(owner) {
+            other.connect(Side::Inner, Port::Isolated);
+        }
+        cluster.cut(owner, Cut::Both);
+        pass(secs(10));
+        heal();
+        pass(secs(5));
+        traffic.lost_nothing()?;
+        cluster.keeps(&tunnel)
+    })
+}
+
+#[test]
 fn inner_hosts_that_die_with_the_owner_delay_no_takeover() -> Result<()> {
     scenario(Setup::default(), |cluster| {
         cluster.start()?;

@@ -30,6 +30,9 @@ pub(super) struct Contests {
     overdue: BTreeMap<Owner, BootTime>,
     /// The last report of each process that makes surveys.
     verdicts: BTreeMap<Owner, Verdicts>,
+    /// The processes whose verdict has become [`Verdict::Serve`] since the gateway's owner was last
+    /// heard.
+    fresh: BTreeSet<(GatewayId, Owner)>,
 }
 
 impl Contests {
@@ -60,36 +63,61 @@ impl Contests {
             .collect();
         self.overdue.retain(|owner, _| state.is_current(owner));
         self.verdicts.retain(|owner, _| state.is_current(owner));
+        self.fresh
+            .retain(|(id, member)| self.owners.contains_key(id) && state.is_current(member));
     }
 
     /// Notes that the sender of a request has a lease until `end`.
     pub(super) fn renewed(&mut self, request: &RenewalRequest, end: BootTime) {
         let overdue = BootTime(end.0.saturating_sub(request.lease / 2));
         self.overdue.insert(request.owner.clone(), overdue);
+        let is_theirs = |id| matches!(self.owners.get(&id), Some((o, _)) if *o == request.owner);
+        self.fresh.retain(|(id, _)| !is_theirs(*id));
     }
 
     /// Notes a report, and returns whether it differs from the last.
     pub(super) fn report(&mut self, member: &Owner, verdicts: Verdicts) -> bool {
-        let is_news = self.verdicts.get(member) != Some(&verdicts);
-        if is_news {
-            self.verdicts.insert(member.clone(), verdicts);
+        let last = self.verdicts.get(member);
+        if last == Some(&verdicts) {
+            return false;
         }
-        is_news
+        // The verdicts of a first report may have any age.
+        if let Some(last) = last {
+            let is_fresh = |id: &&GatewayId| serves(&verdicts, **id) && !serves(last, **id);
+            let fresh = verdicts.keys().filter(is_fresh);
+            self.fresh.extend(fresh.map(|id| (*id, member.clone())));
+        }
+        self.verdicts.insert(member.clone(), verdicts);
+        true
     }
 
-    /// The gateways that members are to survey. A survey begins before the owner's lease has ended,
-    /// so that it does not delay the takeover.
-    pub(super) fn contested(&self, now: BootTime) -> BTreeSet<GatewayId> {
+    /// The gateways that a member is to survey. A survey begins before the owner's lease has ended,
+    /// so that it does not delay the takeover. An outdated survey is left out until the member has
+    /// ended it, and so begins anew.
+    pub(super) fn contested(&self, member: &Owner, now: BootTime) -> BTreeSet<GatewayId> {
         let is_overdue = |owner| self.overdue.get(owner).is_none_or(|at| now >= *at);
         let overdue = self
             .owners
             .iter()
             .filter(|(_, (owner, _))| is_overdue(owner));
-        overdue
-            .map(|(id, _)| id)
-            .chain(&self.taken_over)
-            .copied()
-            .collect()
+        let mut contested = self.taken_over.clone();
+        for (&gateway, _) in overdue {
+            match self.is_outdated(member, gateway) {
+                true => contested.remove(&gateway),
+                false => contested.insert(gateway),
+            };
+        }
+        contested
+    }
+
+    /// Whether a standby says that it can serve a gateway, but may have said so before the fault
+    /// that has made the owner late. A survey that has gone on since an earlier fault has slow
+    /// rounds, and would show the new one only after the takeover.
+    fn is_outdated(&self, member: &Owner, gateway: GatewayId) -> bool {
+        let verdicts = self.verdicts.get(member);
+        verdicts.is_some_and(|all| serves(all, gateway))
+            && self.rival(gateway).is_some_and(|owner| owner != member)
+            && !self.fresh.contains(&(gateway, member.clone()))
     }
 
     /// The owner of a gateway, if it would go on in holdover after a takeover.
@@ -109,7 +137,7 @@ impl Contests {
         let is_pending = self
             .verdicts
             .get(member)
-            .is_some_and(|all| !all.contains_key(&gateway));
+            .is_some_and(|all| !all.contains_key(&gateway) || self.is_outdated(member, gateway));
         let is_awaited = self
             .owners
             .get(&gateway)
@@ -139,4 +167,8 @@ impl Contests {
             .extend(refused.map(|gateway| (*gateway, condition)));
         health
     }
+}
+
+fn serves(verdicts: &Verdicts, gateway: GatewayId) -> bool {
+    verdicts.get(&gateway) == Some(&Verdict::Serve)
 }

@@ -246,7 +246,7 @@ impl Leadership {
         let hand_over = moving.filter(is_theirs).cloned().collect();
         self.contests
             .renewed(request, self.grantor.silent_from(owner));
-        let contested = Added(Some(self.contests.contested(now)));
+        let contested = Added(Some(self.contests.contested(owner, now)));
         Ok(Renewal {
             grant,
             hand_over,

@@ -115,6 +115,12 @@ impl Scene {
         renewal.unwrap()
     }
 
+    /// Reports a member's verdict on the third gateway.
+    fn report(&mut self, member: &str, verdict: Option<Verdict>) {
+        let verdicts = Verdicts::from_iter(verdict.map(|verdict| (GatewayId(3), verdict)));
+        self.leadership.report(&owner(member), verdicts);
+    }
+
     fn decide(&mut self) -> Vec<PlacementAction> {
         self.leadership
             .decide(&self.state, ALL.len(), self.fenced.clone(), self.now)
@@ -288,8 +294,7 @@ fn an_idle_leader_decides_again_when_the_first_lease_could_end() {
 fn surveyed(verdicts: [Option<Verdict>; 2]) -> Scene {
     let mut scene = Scene::settled(true);
     for (member, verdict) in ALL.into_iter().zip(verdicts) {
-        let verdicts = Verdicts::from_iter(verdict.map(|verdict| (GatewayId(3), verdict)));
-        scene.leadership.report(&owner(member), verdicts);
+        scene.report(member, verdict);
     }
     scene
 }
@@ -322,7 +327,7 @@ fn a_member_that_abstains_gets_a_gateway_only_when_its_owner_cannot_be_in_holdov
 
 #[test]
 fn being_able_to_serve_outranks_a_drain_and_a_requested_move() {
-    let mut scene = surveyed([None, Some(Verdict::Serve)]);
+    let mut scene = surveyed([None, None]);
     scene.commit(Command::SetDraining {
         member: "b".into(),
         draining: true,
@@ -333,8 +338,23 @@ fn being_able_to_serve_outranks_a_drain_and_a_requested_move() {
         .leadership
         .move_to(&scene.state, gateway, "a", scene.now)
         .unwrap();
-    scene
-        .leadership
-        .report(&owner("a"), [(gateway, Verdict::Abstain)].into());
+    scene.report("a", Some(Verdict::Abstain));
+    scene.report("b", Some(Verdict::Serve));
     assert_eq!(scene.run(400, &["a", "b"]), [2, 1, 0]);
+}
+
+#[test]
+fn a_survey_that_may_be_older_than_the_owners_silence_is_made_again() {
+    let first_report = surveyed([Some(Verdict::Serve); 2]);
+    let mut heard_since = surveyed([None, None]);
+    heard_since.report("a", Some(Verdict::Serve));
+    heard_since.run(10, &ALL);
+    for mut scene in [first_report, heard_since] {
+        assert_eq!(scene.run(400, &["a", "b"]), [1, 1, 1]);
+        assert_eq!(scene.renew("a").contested.0, Some([].into()));
+        scene.report("a", None);
+        assert_eq!(scene.renew("a").contested.0, Some([GatewayId(3)].into()));
+        scene.report("a", Some(Verdict::Serve));
+        assert_eq!(scene.run(10, &["a", "b"]), [2, 1, 0]);
+    }
 }
