@@ -101,10 +101,13 @@ impl Samples {
 
 fn sum(step: &[TrafficSample]) -> Option<HistorySample> {
     let latest = step.iter().max_by_key(|sample| sample.until_ms)?;
+    // The cluster's clock stands still while all members are down, so a later process may count
+    // into the same step.
+    let time_ms = step.iter().map(|sample| sample.date_ms).min()?;
     let total = |of: fn(&TrafficSample) -> u64| step.iter().map(of).fold(0, u64::saturating_add);
     let rate = |bytes: u64| bytes.saturating_mul(8) / (STEP_MS / 1000);
     Some(HistorySample {
-        time_ms: latest.date_ms,
+        time_ms,
         bits_in_per_second: rate(total(|s| s.bytes_in)),
         bits_out_per_second: rate(total(|s| s.bytes_out)),
         ike_sas: latest.ike_sas,
@@ -143,6 +146,23 @@ mod tests {
     fn a_reset_or_an_unknown_clock_makes_no_spike() {
         let samples = counted([(0, 0), (10_000, 1 << 40), (20_000, 5)]);
         assert_eq!(samples.list(u64::MAX)[0].bits_in_per_second, 0);
+    }
+
+    #[test]
+    fn a_step_keeps_its_date_when_the_cluster_restarts_within_it() {
+        let mut samples = counted([(2_000, 0), (7_000, 0)]);
+        samples.last = None;
+        for at_ms in [6_000, 11_000] {
+            let reading = Reading {
+                at_ms,
+                date_ms: at_ms + 60_000,
+                counters: [0; 3],
+                ike_sas: 7,
+            };
+            samples.count(2, reading, 2);
+        }
+        let dates = samples.list(u64::MAX).into_iter().map(|s| s.time_ms);
+        assert_eq!(Vec::from_iter(dates), [10_000, 80_000]);
     }
 
     #[test]
