@@ -194,7 +194,8 @@ impl Shared {
                     self.slots.lock().is_failing = false;
                 }
                 Err(error) => {
-                    sync_at = None;
+                    // The failure ends only with a sync, since writes succeed on a broken disk.
+                    sync_at = Some(Instant::now());
                     if !self.prepare_retry(path, &error) {
                         return;
                     }
@@ -374,5 +375,19 @@ mod tests {
         let mut found = Slots::default();
         read(&path, &mut found).unwrap();
         assert_eq!(found.all[1..], edges[1..]);
+    }
+
+    #[test]
+    fn a_write_without_a_sync_does_not_end_a_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("edges");
+        // This device takes every write, and refuses every sync.
+        std::os::unix::fs::symlink("/dev/null", &path).unwrap();
+        let file = EdgeFile::open(path).unwrap();
+        let is_promised = || file.raise([(256, edge(1, 1))]);
+        wait_until(|| !is_promised());
+        let retried = Instant::now() + 2 * RETRY;
+        wait_until(|| is_promised() || Instant::now() > retried);
+        assert!(!is_promised());
     }
 }
