@@ -91,6 +91,10 @@ impl Trial {
                 layout.holds_over = true;
                 // The vote holds of a voter with a longer lease end too late for its promises.
                 layout.changes_lease &= !layout.is_routed;
+                // So can those of distant voters, for a leader whose Raft has ended.
+                if layout.is_routed && self == Self::FullDisks {
+                    layout.round_trip = layout.round_trip.min(80 * MILLI);
+                }
             }
         }
     }
