@@ -142,7 +142,10 @@ fn carrier(world: &World, peer: usize) -> Carrier {
     let majority: Vec<HostId> = (0..layout.first).filter(has_majority).collect();
     let scene = world.scene();
     let ports = &scene.cuts.ports;
-    let holder = scene.last_sender[&(scene.members + world.peers()[peer].host)];
+    let peer = &world.peers()[peer];
+    // A fault just before a handover costs what it would cost just after it.
+    let misplaced = scene.claims.misplaced_at(peer.gateway.into());
+    let holder = misplaced.unwrap_or(scene.last_sender[&(scene.members + peer.host)]);
     // Such a member cannot tell its neighbours from those that have the traffic.
     let serves_other_room = |host: &HostId| {
         let has_neighbours =

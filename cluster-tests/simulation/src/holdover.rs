@@ -40,6 +40,8 @@ struct Claim {
     watch: Option<Arc<Notify>>,
     /// The time at which another host's announcement has reached the watch.
     warned: Option<u64>,
+    /// Whether the address was last handed over to this host, while a fault of its ports was new.
+    is_misplaced: bool,
 }
 
 /// The claims of all hosts.
@@ -111,6 +113,14 @@ impl Claims {
         heard.map(|(other, _)| other).collect()
     }
 
+    /// The host that an address was last handed over to, if a fault of its ports was too new for
+    /// the leader to know.
+    pub(crate) fn misplaced_at(&self, address: IpAddr) -> Option<HostId> {
+        let mut claims = self.0.iter();
+        let found = claims.find(|((of, _), claim)| *of == address && claim.is_misplaced);
+        found.map(|((_, host), _)| *host)
+    }
+
     /// Records that a former owner has asked for an address.
     pub(crate) fn contend(&mut self, address: IpAddr, host: HostId, until: u64) {
         self.of(address, host).contends_until = until;
@@ -155,11 +165,25 @@ fn hears(scene: &WorldState, host: HostId) -> bool {
 /// Records that a host takes an address, which must draw no traffic from a host with a lease. Only
 /// an owner that resumes its holdover may overlook such a host, and only one that it cannot hear.
 pub(crate) fn take(scene: &mut WorldState, address: IpAddr, host: HostId) {
+    note_placement(scene, address, host);
     let claim = scene.claims.of(address, host);
     let resumes = std::mem::replace(&mut claim.is_defended, true) && claim.watch.is_some();
     let is_excused = resumes && defender(scene, address, host).is_none();
     if scene.claims.is_open(address, host) && !is_excused {
         scene.claims.check_unleased(address, host, "takes");
+    }
+}
+
+/// Notes whether a host gets an address by a handover, while a fault of its ports is new. A
+/// takeover from an owner in holdover has no such excuse, since a survey comes before it.
+fn note_placement(scene: &mut WorldState, address: IpAddr, host: HostId) {
+    if let Some(other) = scene.claims.misplaced_at(address).filter(|at| *at != host) {
+        scene.claims.of(address, other).is_misplaced = false;
+    }
+    let is_handover = (scene.claims.others(address, host)).all(|(_, other)| other.watch.is_none());
+    let claim = scene.claims.of(address, host);
+    if !claim.is_defended {
+        claim.is_misplaced = is_handover && scene.cuts.ports.has_new_fault(host);
     }
 }
 

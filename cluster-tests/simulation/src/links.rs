@@ -15,6 +15,9 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 /// The time that Linux takes to give up on a neighbour.
 const NEIGHBOUR_TIMEOUT: u64 = 4 * SECOND;
 
+/// The time from a fault that the kernel knows to the end of the last handover that ignores it.
+const HANDOVER: u64 = 2 * SECOND;
+
 /// The time for which the question of a former owner counts as part of the present round.
 const ROUND: u64 = SECOND * 11 / 10;
 
@@ -82,6 +85,18 @@ impl Ports {
 
     fn share(&self, one: HostId, other: HostId, side: Side) -> bool {
         self.get(one, side) == self.get(other, side) && self.get(one, side) != Port::Down
+    }
+
+    /// Whether a port of a host has failed so recently that the leader may not have known it when
+    /// it began a handover that ends now.
+    pub(crate) fn has_new_fault(&self, host: HostId) -> bool {
+        let known_at = |side| match *self.0.get(&(host, side))? {
+            (Port::Down, since) => Some(since),
+            (Port::Isolated, since) => Some(since + NEIGHBOUR_TIMEOUT),
+            _ => None,
+        };
+        let first = Side::BOTH.into_iter().filter_map(known_at).min();
+        first.is_some_and(|at| conductor::now() < at + HANDOVER)
     }
 
     /// The fault of a port, once its host's kernel knows it.
