@@ -1,10 +1,13 @@
 //! The placement of several gateways.
 
-use crate::harness::{G, Member, Result, Setup, Traffic, refused, scenario, secs, until};
+use crate::harness::{
+    Cluster, G, Member, Result, Setup, Traffic, pass, refused, scenario, secs, until,
+};
 use anyhow::ensure;
 use evergate_proto::admin::{
     DeleteResourceRequest, DrainMemberRequest, ListGatewaysRequest, MoveGatewayRequest,
 };
+use evergate_simulation::directed::{Port, Side};
 
 fn six_gateways() -> Setup {
     Setup {
@@ -127,5 +130,44 @@ fn a_drained_member_loses_no_packet() -> Result<()> {
         asked.doctor_says(&["the member is drained"])?;
         traffic.lost_nothing()?;
         cluster.keeps(&tunnel)
+    })
+}
+
+/// Takes all outer links down, and brings only that of the first gateway's owner back. The owner's
+/// fault is then as recent as that of the others.
+fn repair_only_the_owner(cluster: &Cluster) -> Result<Member> {
+    cluster.start()?;
+    let owner = cluster.owner(G)?;
+    for member in cluster.hosts::<3>() {
+        member.connect(Side::Outer, Port::Down);
+    }
+    pass(secs(3));
+    owner.connect(Side::Outer, Port::Connected);
+    pass(secs(1));
+    Ok(owner)
+}
+
+#[test]
+fn a_drained_owner_whose_link_is_back_keeps_its_gateway_from_those_without() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let owner = repair_only_the_owner(cluster)?;
+        let traffic = Traffic::start()?;
+        let outcome = format!("{:?}", drain(owner, owner, false));
+        ensure!(outcome.contains("still has gateways"), "{outcome}");
+        traffic.lost_nothing()
+    })
+}
+
+#[test]
+fn a_move_from_an_owner_whose_link_is_back_to_a_member_without_is_refused() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let owner = repair_only_the_owner(cluster)?;
+        let [other, _] = cluster.others(owner);
+        let request = MoveGatewayRequest {
+            gateway: G.to_owned(),
+            member: other.name(),
+        };
+        let moved = owner.call(async |api| api.move_gateway(request).await);
+        refused(moved, "has a link or route that does not work")
     })
 }

@@ -173,16 +173,22 @@ fn are_equally_fit(live: &[Candidate]) -> bool {
     pairs.all(|(a, b)| a.uplink_health.gateways == b.uplink_health.gateways)
 }
 
+/// Whether a gateway is better off with `member` than with `other`. A fault that has ended keeps a
+/// member from getting a gateway, but is no reason to take one from it.
+fn serves_better(state: &State, member: &Candidate, other: &Candidate, gateway: GatewayId) -> bool {
+    let own = &member.uplink_health;
+    let theirs = &other.uplink_health;
+    let is_owner = state.epoch_of(gateway, &member.owner).is_some();
+    own.relieves(theirs, gateway)
+        || (is_owner && own.of(gateway).lasting < theirs.of(gateway).lasting)
+}
+
 /// Whether a member would serve some gateway better than all `others`.
-fn is_needed(member: &Candidate, others: &[Candidate]) -> bool {
+fn is_needed(state: &State, member: &Candidate, others: &[Candidate]) -> bool {
     let mut impaired = others.iter().flat_map(|c| c.uplink_health.gateways.keys());
     impaired.any(|gateway| {
-        let relieves = |other: &Candidate| {
-            member
-                .uplink_health
-                .relieves(&other.uplink_health, *gateway)
-        };
-        others.iter().all(relieves)
+        let is_worse = |other| serves_better(state, member, other, *gateway);
+        others.iter().all(is_worse)
     })
 }
 
@@ -297,9 +303,8 @@ impl Leadership {
         let live = self.candidates(state, now);
         let target = live.iter().find(|c| c.owner.member == member);
         let target = target.ok_or(MoveRefusal::Down)?;
-        let relieves =
-            |c: &Candidate| !c.draining && c.uplink_health.relieves(&target.uplink_health, gateway);
-        if live.iter().any(relieves) || self.contests.abstains(&target.owner, gateway) {
+        let is_better = |c: &Candidate| !c.draining && serves_better(state, c, target, gateway);
+        if live.iter().any(is_better) || self.contests.abstains(&target.owner, gateway) {
             return Err(MoveRefusal::Unfit);
         }
         let epoch = state.epoch(gateway);
@@ -478,7 +483,7 @@ impl Leadership {
         let willing: Vec<Candidate> = live.iter().filter(|c| !c.draining).cloned().collect();
         for candidate in &mut live {
             candidate.draining &=
-                self.leaving.contains(&candidate.owner) || !is_needed(candidate, &willing);
+                self.leaving.contains(&candidate.owner) || !is_needed(state, candidate, &willing);
         }
         live
     }

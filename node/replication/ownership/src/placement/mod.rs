@@ -398,12 +398,15 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Drops the members that have recently been less healthy than another for some gateway.
+    /// Drops the members that are less healthy than another for some gateway, or recently were.
     fn leave_out_the_unfit(&mut self) {
         let all: Vec<&UplinkHealth> = self.load.values().map(|load| load.uplink_health).collect();
         self.load.retain(|_, load| {
             let mut conditions = load.uplink_health.gateways.iter();
-            conditions.all(|(gateway, own)| all.iter().all(|f| own.recent <= f.of(*gateway).recent))
+            conditions.all(|(gateway, own)| {
+                let mut others = all.iter().map(|other| other.of(*gateway));
+                others.all(|other| own.lasting <= other.lasting && own.recent <= other.recent)
+            })
         });
     }
 

@@ -377,6 +377,27 @@ fn a_gateway_goes_where_its_links_work_and_stays_if_they_work_nowhere() {
     assert_eq!(targets(&[free(1)], [1, 1, 1], false), ["a"]);
 }
 
+#[test]
+fn nothing_is_balanced_to_a_member_that_still_has_the_fault_that_all_had() {
+    let down = Impairment {
+        links: 1,
+        ..Impairment::default()
+    };
+    let placements = [held(1, "a"), held(2, "a")];
+    let with_faults = |lasting: [Impairment; 2]| {
+        let mut members = live(&["a", "b"]);
+        for (member, lasting) in members.iter_mut().zip(lasting) {
+            let recent = down;
+            let conditions = [1, 2].map(|g| (GatewayId(g), Condition { lasting, recent }));
+            member.uplink_health.gateways = conditions.into();
+        }
+        planned(&placements, &members)
+    };
+    let up = Impairment::default();
+    assert_eq!(with_faults([up, down]), []);
+    assert_eq!(with_faults([up, up]), [hand_over(2, "a", "b")]);
+}
+
 fn shared(placement: GatewayPlacement) -> GatewayPlacement {
     GatewayPlacement {
         siblings: Some(GatewayId(1)),
