@@ -101,18 +101,25 @@ impl Samples {
 
 fn sum(step: &[TrafficSample]) -> Option<HistorySample> {
     let latest = step.iter().max_by_key(|sample| sample.until_ms)?;
-    // The cluster's clock stands still while all members are down, so a later process may count
-    // into the same step.
-    let time_ms = step.iter().map(|sample| sample.date_ms).min()?;
     let total = |of: fn(&TrafficSample) -> u64| step.iter().map(of).fold(0, u64::saturating_add);
     let rate = |bytes: u64| bytes.saturating_mul(8) / (STEP_MS / 1000);
     Some(HistorySample {
-        time_ms,
+        time_ms: date(step)?,
         bits_in_per_second: rate(total(|s| s.bytes_in)),
         bits_out_per_second: rate(total(|s| s.bytes_out)),
         ike_sas: latest.ike_sas,
         handshakes: u32::try_from(total(|s| s.handshakes)).unwrap_or(u32::MAX),
     })
+}
+
+/// The median of the dates that the processes give a step, since a member's calendar may be wrong.
+///
+/// Of two in the middle, the earlier counts. The cluster's clock stands still while all members are
+/// down, so each member's next process may count into the same step, with a later date.
+fn date(step: &[TrafficSample]) -> Option<u64> {
+    let mut dates: Vec<u64> = step.iter().map(|sample| sample.date_ms).collect();
+    dates.sort_unstable();
+    dates.get(dates.len().checked_sub(1)? / 2).copied()
 }
 
 #[cfg(test)]
@@ -163,6 +170,25 @@ mod tests {
         }
         let dates = samples.list(u64::MAX).into_iter().map(|s| s.time_ms);
         assert_eq!(Vec::from_iter(dates), [10_000, 80_000]);
+    }
+
+    #[test]
+    fn one_wrong_calendar_of_three_misdates_no_step() {
+        const RIGHT: u64 = 2 * KEPT_MS;
+        for wrong in [RIGHT - KEPT_MS, RIGHT + KEPT_MS] {
+            for wrong_process in 1..=3 {
+                let step = [1, 2, 3].map(|process| TrafficSample {
+                    process,
+                    date_ms: if process == wrong_process {
+                        wrong
+                    } else {
+                        RIGHT
+                    },
+                    ..TrafficSample::default()
+                });
+                assert_eq!(sum(&step).map(|sum| sum.time_ms), Some(RIGHT));
+            }
+        }
     }
 
     #[test]
