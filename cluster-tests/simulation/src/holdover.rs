@@ -174,16 +174,20 @@ pub(crate) fn take(scene: &mut WorldState, address: IpAddr, host: HostId) {
     }
 }
 
-/// Notes whether a host gets an address by a handover, while a fault of its ports is new. A
-/// takeover from an owner in holdover has no such excuse, since a survey comes before it.
+/// Notes whether a host gets an address while a fault of its ports is new. A takeover from an owner
+/// in holdover has no such excuse, since a survey comes before it.
 fn note_placement(scene: &mut WorldState, address: IpAddr, host: HostId) {
     if let Some(other) = scene.claims.misplaced_at(address).filter(|at| *at != host) {
         scene.claims.of(address, other).is_misplaced = false;
     }
-    let is_handover = (scene.claims.others(address, host)).all(|(_, other)| other.watch.is_none());
+    let lacks_survey = (scene.claims.others(address, host)).all(|(_, other)| other.watch.is_none());
     let claim = scene.claims.of(address, host);
     if !claim.is_defended {
-        claim.is_misplaced = is_handover && scene.cuts.ports.has_new_fault(host);
+        claim.is_misplaced = lacks_survey && scene.cuts.ports.has_new_fault(host);
+        if claim.is_misplaced {
+            let why = "exception: a port has failed just before its member got a gateway";
+            *scene.happened.entry(why).or_default() += 1;
+        }
     }
 }
 
