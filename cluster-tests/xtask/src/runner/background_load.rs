@@ -46,6 +46,11 @@ impl BackgroundLoad {
     }
 }
 
+/// Whether a task was given longer leases and waits because of background load.
+pub(crate) fn was_made_patient(task: &Task) -> bool {
+    task.environment.iter().any(|(name, _)| name == PATIENCE)
+}
+
 /// Samples CPU usage over one second, in percent.
 fn others() -> Result<u64> {
     let (busy, all) = times()?;

@@ -3,6 +3,7 @@
 //! A part that has passed for the present files is left out, so an interrupted run goes on where it
 //! stopped. A part that is named runs in any case.
 
+use super::background_load::was_made_patient;
 use super::built::Suite;
 use super::report::{self, Stages};
 use super::task::{Outcome, Part, Played};
@@ -57,7 +58,9 @@ pub(super) fn run(suites: &[Suite], names: &[&str]) -> Result<ExitCode> {
         let of_part = stages.time(&part.to_string(), || {
             schedule::play_all(tasks, &mut Stages::default())
         })?;
-        if is_committed && of_part.iter().all(|p| p.outcome == Outcome::Passed) {
+        if of_part.iter().any(|p| was_made_patient(&p.task)) {
+            println!("{part} is not recorded: its drills had wider bounds on a busy machine");
+        } else if is_committed && of_part.iter().all(|p| p.outcome == Outcome::Passed) {
             record::update(&part.to_string(), pass(&commit, began.elapsed(), &of_part)?)?;
             write_page(suites)?;
             println!("{part} has passed: commit {}", record::FILE);
