@@ -40,6 +40,10 @@ impl World {
                 for n in self.script.voters() {
                     self.trio.members[n].stop()?;
                     self.spawn(n)?;
+                    // As under systemd. The others may not have missed an arbiter yet.
+                    until(secs(60), "the new process answers", || {
+                        Ok(!self.ctl(0, "upgrade")?.contains("no answer"))
+                    })?;
                     self.wait_for_all()?;
                 }
                 self.ctl(0, "upgrade --finalize")?;
