@@ -40,7 +40,7 @@ impl World {
                 for n in self.script.voters() {
                     self.trio.members[n].stop()?;
                     self.spawn(n)?;
-                    // As under systemd. The others may not have missed an arbiter yet.
+                    // An arbiter has no `ctl`, and the others may not have missed it yet.
                     until(secs(60), "the new process answers", || {
                         Ok(!self.ctl(0, "upgrade")?.contains("no answer"))
                     })?;
