@@ -291,11 +291,20 @@ fn write_seeds(name: &str, log: &Path) -> Result<PathBuf> {
     }
     ensure!(has_passed, "no seeds were written: see {}", log.display());
     // The program does not know CARGO_TARGET_DIR.
-    Ok(top().join("target/fuzz/work/seeds").join(name))
+    let seeds = top().join("target/fuzz/work/seeds").join(name);
+    // It has no seeds for a target whose first inputs were made by hand.
+    fs::create_dir_all(&seeds)?;
+    Ok(seeds)
 }
 
-/// Replaces the corpus by the fewest inputs with the same coverage. Inputs that once showed a bug
-/// (`found-…`) stay.
+/// Whether libFuzzer has named an input, which it does by the SHA-1 digest.
+fn is_named_by_fuzzer(input: &Path) -> bool {
+    let name = input.file_name().unwrap_or_default().as_encoded_bytes();
+    name.len() == 40 && name.iter().all(u8::is_ascii_hexdigit)
+}
+
+/// Replaces the corpus by the fewest inputs with the same coverage. Inputs that a person has named
+/// stay: those that were made by hand, and those that once showed a bug (`found-…`).
 fn minimise(name: &str) -> Result<()> {
     let log = work(&format!("{name}.log"));
     let seeds = write_seeds(name, &log)?;
@@ -313,8 +322,7 @@ fn minimise(name: &str) -> Result<()> {
     );
     println!("{name}: {}", output.lines().last().unwrap_or_default());
     for file in files_in(&corpus(name))? {
-        let file_name = file.file_name().unwrap_or_default();
-        if !file_name.as_encoded_bytes().starts_with(b"found-") {
+        if is_named_by_fuzzer(&file) {
             fs::remove_file(file)?;
         }
     }
