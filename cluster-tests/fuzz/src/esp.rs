@@ -12,7 +12,7 @@ use evergate_esp::{
 const SPI: u32 = 0x0102_0304;
 
 /// The first byte selects the cipher and sequence numbers. The rest is used as an ESP packet, as an
-/// ESP payload, as an inner packet, and as a series of AGGFRAG payloads.
+/// ESP payload, as one inner packet and as several, and as a series of AGGFRAG payloads.
 ///
 /// # Panics
 /// If a forged or replayed packet is accepted, or a genuine one is rejected.
@@ -48,6 +48,7 @@ pub fn esp(input: &[u8]) {
         round(&outbound, &sa, bytes);
     }
     inner(bytes);
+    crate::series::packets(bytes);
     crate::aggfrag::payloads(choice, bytes);
 }
 

@@ -24,6 +24,7 @@ mod relay;
 mod replicated;
 mod sa;
 pub mod seeds;
+mod series;
 mod web;
 
 macro_rules! targets {

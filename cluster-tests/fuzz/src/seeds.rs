@@ -6,6 +6,7 @@ mod chain;
 mod sources;
 
 use crate::sa::{Pair, SETUPS, document, op, policies};
+use evergate_esp::fragment;
 use evergate_ike::{
     crypto::open_content,
     record::{Phase, Record, Role},
@@ -227,7 +228,8 @@ fn moved(connected: u8, end: u8) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// IP packets: UDP, TCP with MSS, ICMP, a fragment; and IPv6 with extension headers.
+/// IP packets: UDP, TCP with MSS, ICMP, a fragment; IPv6 with extension headers; and series of
+/// fragments and of TCP segments.
 fn packets() -> Vec<Vec<u8>> {
     let v4 = |protocol: u8, rest: &[u8]| {
         let len = u8::try_from(20 + rest.len()).unwrap_or(u8::MAX);
@@ -254,7 +256,18 @@ fn packets() -> Vec<Vec<u8>> {
     let echo = [8, 0, 0, 0, 0, 1, 0, 1];
     let fragmented = [&[17, 0, 0, 1, 0, 0, 0, 9][..], &udp].concat();
     let options = [&[44, 0, 1, 4, 0, 0, 0, 0][..], &fragmented].concat();
+    let long = [&udp[..], &[7; 40]].concat();
+    let segment = |sequence| {
+        let header = [0, 80, 4, 0, 0, 0, 0, sequence, 0, 0, 0, 0, 0x50, 0x10, 1, 0];
+        [&header[..], &[0, 0, 0, 0, 1, 2, 3, 4]].concat()
+    };
     let inner = [
+        fragment::ipv4(&v4(17, &long), 68).expect("room").concat(),
+        fragment::ipv6(&v6(17, &long), 80, 9)
+            .expect("room")
+            .concat(),
+        [1, 5].map(|at| v4(6, &segment(at))).concat(),
+        [1, 5, 9].map(|at| v6(6, &segment(at))).concat(),
         v4(17, &udp),
         v4(6, &syn),
         v4(1, &echo),
