@@ -3,7 +3,9 @@
 use crate::configuration::policy;
 use arbitrary::Unstructured;
 use evergate_ike::{
-    certificate::{Certificate, Crl, PeerCredentials, RevocationData, Verification},
+    certificate::{
+        Certificate, Crl, PeerCredentials, RevocationData, Verification, VerifiedIdentity,
+    },
     identity::Identity,
     policy::Policy,
     signature::PeerSignature,
@@ -32,7 +34,7 @@ pub(crate) mod part {
 /// encoding or authentication method, a two-byte length, and its data.
 ///
 /// # Panics
-/// If a peer is accepted without the corpus certificate.
+/// If a peer is accepted without a chain of signatures from the root to the octets of its AUTH.
 pub fn certificates(input: &[u8]) {
     let mut rest = Unstructured::new(input);
     let mut sent = Vec::new();
@@ -75,12 +77,31 @@ pub fn certificates(input: &[u8]) {
         for known in [None, Some(known)] {
             if let Ok(verified) = question.run(trust(), NOW, known) {
                 assert_eq!(verified.connection, connection);
-                let certificate = verified.certificate.as_ref();
-                assert!(certificate.is_some_and(|c| c.not_after >= NOW));
+                check_chain(&verified);
+                let replayed = Verification {
+                    octets: b"octets of another exchange".to_vec(),
+                    ..question.clone()
+                };
+                let again = replayed.run(trust(), NOW, known);
+                assert!(again.is_err(), "the signature is good for other octets");
                 let _ = question.sources(&verified, trust());
             }
         }
     }
+}
+
+/// Checks an accepted path once more, without the code that has built and validated it.
+fn check_chain(verified: &VerifiedIdentity) {
+    let leaf = verified.certificate.as_ref().expect("no key is pinned");
+    assert!(leaf.names.iter().any(|name| name.to_string() == NAME));
+    let mut subject = leaf;
+    for issuer in &verified.issuers {
+        assert!((subject.not_before..=subject.not_after).contains(&NOW));
+        assert!(subject.is_signed_by(&issuer.spki), "a forgery is accepted");
+        subject = issuer;
+    }
+    let root = include_bytes!("../trust/root.der");
+    assert!(subject.der == root, "the path ends at another root");
 }
 
 fn next<'a>(rest: &mut Unstructured<'a>) -> Option<(u8, u8, &'a [u8])> {
