@@ -303,8 +303,7 @@ fn is_named_by_fuzzer(input: &Path) -> bool {
     name.len() == 40 && name.iter().all(u8::is_ascii_hexdigit)
 }
 
-/// Replaces the corpus by the fewest inputs with the same coverage. Inputs that a person has named
-/// stay: those that were made by hand, and those that once showed a bug (`found-…`).
+/// Replaces the corpus by the fewest inputs with the same coverage.
 fn minimise(name: &str) -> Result<()> {
     let log = work(&format!("{name}.log"));
     let seeds = write_seeds(name, &log)?;
@@ -321,13 +320,19 @@ fn minimise(name: &str) -> Result<()> {
         log.display()
     );
     println!("{name}: {}", output.lines().last().unwrap_or_default());
-    for file in files_in(&corpus(name))? {
+    replace_inputs(&corpus(name), minimal.path())
+}
+
+/// Replaces the inputs of a corpus by those in `minimal`. Inputs that a person has named stay: those
+/// that were made by hand, and those that once showed a bug (`found-…`).
+fn replace_inputs(corpus: &Path, minimal: &Path) -> Result<()> {
+    for file in files_in(corpus)? {
         if is_named_by_fuzzer(&file) {
             fs::remove_file(file)?;
         }
     }
-    for file in files_in(minimal.path())? {
-        fs::copy(&file, corpus(name).join(file.strip_prefix(&minimal)?))?;
+    for file in files_in(minimal)? {
+        fs::copy(&file, corpus.join(file.strip_prefix(minimal)?))?;
     }
     Ok(())
 }
@@ -335,6 +340,20 @@ fn minimise(name: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn minimising_keeps_the_inputs_that_a_person_has_named() -> Result<()> {
+        let (corpus, minimal) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let (redundant, new) = ("a".repeat(40), "b".repeat(40));
+        for name in [&redundant, "found-overflow", "offer"] {
+            fs::write(corpus.path().join(name), name)?;
+        }
+        fs::write(minimal.path().join(&new), &new)?;
+        replace_inputs(corpus.path(), minimal.path())?;
+        let expected = [&new, "found-overflow", "offer"].map(|name| corpus.path().join(name));
+        assert_eq!(files_in(corpus.path())?, expected);
+        Ok(())
+    }
 
     #[test]
     fn only_cpu_time_counts() -> Result<()> {
