@@ -2,7 +2,7 @@
 
 use super::task::Task;
 use anyhow::{Context, Result};
-use evergate_cluster_tests::{PATIENCE, process::run, secs};
+use evergate_cluster_tests::{PATIENCE, patience, process::run, secs};
 use std::{fs, thread};
 
 /// CPU usage by other processes, in percent, up to which the machine counts as idle.
@@ -46,9 +46,10 @@ impl BackgroundLoad {
     }
 }
 
-/// Whether a task was given longer leases and waits because of background load.
+/// Whether a task was given longer leases and waits: because of background load, or by the
+/// environment that it has inherited.
 pub(crate) fn was_made_patient(task: &Task) -> bool {
-    task.environment.iter().any(|(name, _)| name == PATIENCE)
+    patience() > 1 || task.environment.iter().any(|(name, _)| name == PATIENCE)
 }
 
 /// Samples CPU usage over one second, in percent.

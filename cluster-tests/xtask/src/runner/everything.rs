@@ -59,7 +59,7 @@ pub(super) fn run(suites: &[Suite], names: &[&str]) -> Result<ExitCode> {
             schedule::play_all(tasks, &mut Stages::default())
         })?;
         if of_part.iter().any(|p| was_made_patient(&p.task)) {
-            println!("{part} is not recorded: its drills had wider bounds on a busy machine");
+            println!("{part} is not recorded: its drills had wider bounds than on an idle machine");
         } else if is_committed && of_part.iter().all(|p| p.outcome == Outcome::Passed) {
             record::update(&part.to_string(), pass(&commit, began.elapsed(), &of_part)?)?;
             write_page(suites)?;
