@@ -38,7 +38,7 @@ macro_rules! replays {
 
 replays! {
     certificates configuration dhcp eap enrolment esp import ipseckey message ocsp oidc payloads
-    radius relay replicated sa web
+    radius relay replicated sa unauthenticated web
 }
 
 /// Fails unless an input of the target `sa` shows a planted bug, by this finding.

@@ -25,6 +25,8 @@ mod replicated;
 mod sa;
 pub mod seeds;
 mod series;
+mod tcp;
+mod unauthenticated;
 mod web;
 
 macro_rules! targets {
@@ -43,5 +45,5 @@ macro_rules! targets {
 
 targets! {
     certificates configuration dhcp eap enrolment esp import ipseckey message ocsp oidc payloads
-    radius relay replicated sa web
+    radius relay replicated sa unauthenticated web
 }

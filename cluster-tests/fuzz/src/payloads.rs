@@ -4,7 +4,7 @@
 use crate::{
     allocations::within,
     message::lossy,
-    sa::{Pair, States},
+    sa::{Pair, Plaintext, States},
 };
 use arbitrary::Unstructured;
 use evergate_ike::wire::{PayloadType, emit_chain, parse_chain};
@@ -38,7 +38,13 @@ pub fn payloads(input: &[u8]) {
         assert_eq!(parse_chain(first, &bytes), Ok(payloads));
     }
     States::with(state, |pair: &mut Pair, to_b| {
-        pair.say(to_b, exchange, id, PayloadType(first), content);
+        pair.say(Plaintext {
+            to_b,
+            exchange,
+            id,
+            first: PayloadType(first),
+            content,
+        });
         pair.settle();
         pair.check();
     });

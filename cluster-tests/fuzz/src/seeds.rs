@@ -4,6 +4,7 @@
 mod access;
 mod chain;
 mod sources;
+mod strangers;
 
 use crate::sa::{Pair, SETUPS, document, op, policies};
 use evergate_esp::fragment;
@@ -28,6 +29,7 @@ pub fn write(root: &Path) -> io::Result<()> {
     put(root, "certificates", chain::write(&root.join("trust"))?)?;
     put(root, "configuration", documents(root)?)?;
     put(root, "sa", scripts())?;
+    put(root, "unauthenticated", strangers::all())?;
     put(root, "esp", packets())?;
     put(root, "radius", access::radius())?;
     put(root, "eap", access::eap())?;

@@ -3,8 +3,10 @@
 use super::{
     checks::{Endings, plane_agrees, survives_serialisation},
     plant::Plant,
+    radius,
 };
 use evergate_ike::{
+    eap::{EapAnswer, EapQuestion},
     env::Entropy,
     policy::Policy,
     record::{AnyPhase, Phase, Record},
@@ -386,7 +388,7 @@ impl End {
                         Question::KeyExchange { group, theirs } => {
                             Input::Exchanged(Some(group.answer(&theirs, &mut self.random)))
                         }
-                        other => answer(&other, self.policy),
+                        other => answer(&other, self.policy, now),
                     };
                     let more = self.step(id, input, now);
                     done.changed |= more.changed;
@@ -435,16 +437,17 @@ impl End {
     }
 }
 
-/// Returns a stub answer to an SA's question.
-fn answer(question: &Question, policy: &Policy) -> Input<'static> {
+/// Answers an SA's question as a member without private keys or other gateways would.
+fn answer(question: &Question, policy: &Policy, now: UnixMillis) -> Input<'static> {
     match question {
         Question::Revalidate(_) => Input::Revalidated(Ok(())),
-        Question::Verify(_) => {
-            Input::Verified(Err(evergate_ike::certificate::CertificateError::Missing))
+        Question::Verify(question) => {
+            Input::Verified(question.run(policy, now, None).map(Box::new))
         }
-        Question::Eap(question) => Input::Eap(Box::new(
-            question.answer_among(|name| policy.users.get(name)),
-        )),
+        Question::Eap(question) => Input::Eap(Box::new(match &**question {
+            EapQuestion::Relay(request) => EapAnswer::Relayed(radius::answer(request)),
+            local => local.answer_among(|name| policy.users.get(name)),
+        })),
         Question::Sign { .. } => Input::Signed(None),
         Question::Exists(other) => Input::Exists(*other, false),
         Question::Replacement(_) => Input::Replacement(None),

@@ -13,10 +13,11 @@ mod checks;
 mod end;
 mod pair;
 pub(crate) mod plant;
+mod radius;
 mod script;
 mod states;
 
-pub(crate) use pair::Pair;
+pub(crate) use pair::{Pair, Plaintext};
 pub use script::sa;
 pub(crate) use script::{SETUPS, document, op, policies};
 pub(crate) use states::States;

@@ -5,7 +5,7 @@ use super::{
     end::{End, Packet},
 };
 use evergate_ike::{
-    crypto::{AssociatedData, Key},
+    crypto::{AssociatedData, Key, seal_fragment},
     policy::Policy,
     record::{Phase, Record, Role},
     sa::{IkeSa, Input, SaCommand},
@@ -24,7 +24,31 @@ const MAX_WAKINGS: usize = 20_000;
 /// Interval at which a peer that resists sends a message.
 const RESISTS_EVERY: Duration = Duration::from_millis(700);
 
+/// The bit that makes an injected message a response.
+const RESPONSE: u8 = 0x80;
+
 type Datagram = (SocketAddr, SocketAddr, Vec<u8>);
+
+/// A message that is injected with the sender's keys.
+#[derive(Clone, Copy)]
+pub(crate) struct Plaintext<'a> {
+    pub(crate) to_b: bool,
+    /// Selects the exchange: see [`exchange_of`].
+    pub(crate) exchange: u8,
+    /// Selects the Message ID and the response flag: see [`header_to`].
+    pub(crate) id: u8,
+    /// The type of the first payload.
+    pub(crate) first: PayloadType,
+    /// The payloads, or a fragment's part of them.
+    pub(crate) content: &'a [u8],
+}
+
+impl Plaintext<'_> {
+    /// Whether this is a request to `b` of an exchange that begins an IKE SA.
+    pub(crate) fn is_first_request(&self) -> bool {
+        self.to_b && exchange_of(self.exchange).is_first() && self.id & RESPONSE == 0
+    }
+}
 
 /// Two ends, and the wire between them.
 pub(crate) struct Pair {
@@ -270,17 +294,16 @@ impl Pair {
         panic!("the ends are woken for ever");
     }
 
-    /// Injects a message to this end, sealed with the other end's keys.
-    pub(crate) fn say(
-        &mut self,
-        to_b: bool,
-        exchange: u8,
-        id: u8,
-        first: PayloadType,
-        content: &[u8],
-    ) {
-        let head = |record: &Record| header_to(record, exchange, id);
-        self.inject(to_b, head, first, content);
+    /// Injects a message, sealed with the other end's keys.
+    pub(crate) fn say(&mut self, message: Plaintext<'_>) {
+        let head = |record: &Record| header_to(record, message.exchange, message.id);
+        self.inject(message.to_b, head, message.first, message.content, None);
+    }
+
+    /// Injects a fragment with this number of that total (RFC 7383 §2.5).
+    pub(crate) fn say_fragment(&mut self, part: Plaintext<'_>, place: (u16, u16)) {
+        let head = |record: &Record| header_to(record, part.exchange, part.id);
+        self.inject(part.to_b, head, part.first, part.content, Some(place));
     }
 
     /// Plays a peer that answers nothing, and that makes this end abandon its requests again and
@@ -298,7 +321,7 @@ impl Pair {
                 message_id: 0,
                 ..header_to(record, 0, 0)
             };
-            self.inject(to_b, head, PayloadType::NOTIFY, &notify);
+            self.inject(to_b, head, PayloadType::NOTIFY, &notify, None);
             self.pass(RESISTS_EVERY, false);
             self.wire.clear();
         }
@@ -310,6 +333,7 @@ impl Pair {
         head: impl FnOnce(&Record) -> Header,
         first: PayloadType,
         content: &[u8],
+        fragment: Option<(u16, u16)>,
     ) {
         let Some(sa) = self.end(to_b).chosen() else {
             return;
@@ -318,7 +342,7 @@ impl Pair {
         self.said += 1;
         // Use an IV from an epoch that neither end reaches.
         let iv = (0x00ff_0000 << 40) | self.said;
-        let Some(bytes) = seal(&record, &head(&record), iv, first, content) else {
+        let Some(bytes) = seal(&record, &head(&record), iv, first, content, fragment) else {
             return;
         };
         self.foul = true;
@@ -399,7 +423,7 @@ fn header_to(record: &Record, exchange: u8, id: u8) -> Header {
     } else {
         (record.id.0, record.remote_spi)
     };
-    let is_response = id & 0x80 != 0;
+    let is_response = id & RESPONSE != 0;
     let expected = if is_response {
         let pending = record.outbound.pending.first();
         pending.map_or(record.outbound.next, |p| p.id)
@@ -426,6 +450,7 @@ fn seal(
     iv: u64,
     first: PayloadType,
     content: &[u8],
+    fragment: Option<(u16, u16)>,
 ) -> Option<Vec<u8>> {
     let (suite, keys) = match &record.phase {
         Phase::InitSent(_) => return None,
@@ -441,6 +466,12 @@ fn seal(
         &keys.er
     };
     let cipher = suite.cipher();
+    if let Some(place) = fragment {
+        let iv = iv.to_be_bytes();
+        return Some(seal_fragment(
+            cipher, material, iv, header, first, place, content,
+        ));
+    }
     let key = Key::new(cipher, material.expose()).ok()?;
     // All setups use AEADs without block alignment, so append only a pad length of zero.
     let mut text = [content, &[0]].concat();

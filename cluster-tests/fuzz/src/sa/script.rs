@@ -1,7 +1,7 @@
 //! Sequences of events, read from bytes: the target `sa`.
 
 use super::{
-    Pair,
+    Pair, Plaintext,
     end::{Crash, Packet},
 };
 use crate::configuration::policy;
@@ -190,7 +190,13 @@ fn event(pair: &mut Pair, input: &mut Unstructured<'_>) -> Result<()> {
         op::SAY => {
             let (to_b, exchange, id, first, len) = input.arbitrary::<(bool, u8, u8, u8, u8)>()?;
             let content = input.bytes(usize::from(len).min(input.len()))?;
-            pair.say(to_b, exchange, id, PayloadType(first), content);
+            pair.say(Plaintext {
+                to_b,
+                exchange,
+                id,
+                first: PayloadType(first),
+                content,
+            });
         }
         op::PASS => pair.pass(
             Duration::from_millis(u64::from(input.arbitrary::<u16>()?)),

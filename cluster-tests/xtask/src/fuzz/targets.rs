@@ -1,7 +1,7 @@
 //! The fuzz targets, and the code that each is meant for.
 
 /// Each target, with the files and directories of its code below `node`.
-const TARGETS: [(&str, &[&str]); 17] = [
+const TARGETS: [(&str, &[&str]); 18] = [
     ("message", &["protocols/ike/src/wire"]),
     ("payloads", &["protocols/ike/src/wire"]),
     (
@@ -14,6 +14,14 @@ const TARGETS: [(&str, &[&str]); 17] = [
     ("ocsp", &["protocols/ike/src/certificate/ocsp"]),
     ("configuration", &["settings/config/src"]),
     ("sa", &["protocols/ike/src/sa", "protocols/ike/src/record"]),
+    (
+        "unauthenticated",
+        &[
+            "protocols/ike/src/sa/auth",
+            "protocols/ike/src/sa/fragments.rs",
+            "protocols/ike/src/sa/intermediate.rs",
+        ],
+    ),
     ("esp", &["protocols/esp/src"]),
     ("replicated", &["replication/state/src"]),
     (
