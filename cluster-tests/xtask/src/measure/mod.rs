@@ -36,9 +36,8 @@ pub(crate) struct Args {
 enum Measurement {
     /// Packets, handshakes, memory and idle cost beside peers and floors, with the targets
     ///
-    /// A round takes about four minutes, on a machine that should be otherwise idle. Needs python3,
-    /// iperf3, ethtool, nftables, ping, and Debian's charon-systemd, strongswan-swanctl and
-    /// libcharon-extra-plugins.
+    /// A round takes about four minutes, on a machine that should be otherwise idle. On Debian, it
+    /// installs the packages that it needs.
     Table(table::Args),
     /// Packets, handshakes and takeovers of two binaries, as ratios with their error
     ///

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     binaries::Both,
-    project::{absolute, need_root},
+    project::{self, absolute, need_root, script},
 };
 use Target::{AtLeast, AtMost};
 use anyhow::Result;
@@ -174,6 +174,7 @@ fn spread_lines() -> Vec<Line> {
 
 pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     need_root()?;
+    project::run(&mut script("measure-tools"))?;
     let (new, bench) = args.binaries.release()?;
     let is_chosen = |row: &&Row| args.rows.is_empty() || args.rows.contains(row);
     let rows = Row::value_variants().iter().filter(is_chosen);
