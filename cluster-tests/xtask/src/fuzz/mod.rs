@@ -323,8 +323,8 @@ fn minimise(name: &str) -> Result<()> {
     replace_inputs(&corpus(name), minimal.path())
 }
 
-/// Replaces the inputs of a corpus by those in `minimal`. Inputs that a person has named stay: those
-/// that were made by hand, and those that once showed a bug (`found-…`).
+/// Replaces the inputs of a corpus by those in `minimal`. Inputs that a person has named stay:
+/// those that were made by hand, and those that once showed a bug (`found-…`).
 fn replace_inputs(corpus: &Path, minimal: &Path) -> Result<()> {
     for file in files_in(corpus)? {
         if is_named_by_fuzzer(&file) {
