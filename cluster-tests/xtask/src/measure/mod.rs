@@ -41,8 +41,7 @@ enum Measurement {
     Table(table::Args),
     /// Packets, handshakes and takeovers of two binaries, as ratios with their error
     ///
-    /// Naming one binary twice shows what the machine can resolve. Needs what `table` needs, and
-    /// strongswan-pki.
+    /// Naming one binary twice shows what the machine can resolve. Needs what `table` installs.
     Builds(builds::Args),
     /// Compile times of HEAD and an earlier commit, and of `cargo check` after a change
     Compiles(compiles::Args),
