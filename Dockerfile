@@ -1,6 +1,6 @@
 # Evergate's container image, for those who cannot run helm/build-image, which needs Debian:
 #
-#   docker build --tag evergate:0.2.0 .
+#   docker build --tag evergate:0.3.0-dev .
 #
 # NEVER BUILT: no container engine and no base image was available where this was written. It
 # follows the image of `helm/build-image --variant debian`, which is tested.

@@ -11,7 +11,7 @@ gateways:
     outer: [203.0.113.1]
 
 external:
-  image: &debian localhost/evergate:0.2.0-debian
+  image: &debian localhost/evergate:0.3.0-dev-debian
   volumeMounts:
     - &bird {name: bird, mountPath: /run/bird}
   check: true
@@ -32,7 +32,7 @@ external:
   files:
     bird.conf: |
       log stderr { warning, error, fatal };
-      router id from 192.0.2.0/24;
+      router id from 192.0.3.0-dev/24;
       protocol device {}
       protocol static gateways {
         ipv4;

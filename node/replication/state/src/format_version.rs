@@ -46,8 +46,10 @@ impl FormatVersion {
     pub const FIRST: Self = Self(1);
     /// The version that adds the first policy settings after release 0.1.0.
     pub const SECOND: Self = Self(2);
+    /// The version of release 0.3.0.
+    pub const THIRD: Self = Self(3);
     /// The latest version that this program understands.
-    pub const LATEST: Self = Self::SECOND;
+    pub const LATEST: Self = Self::THIRD;
 
     /// The version that a policy needs and a setting that needs it, unless the first version will
     /// do.
