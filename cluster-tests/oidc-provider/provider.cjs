@@ -109,7 +109,16 @@ const commands = {
 
 const library = provider.callback();
 
+// If a drill has shifted this clock into the past, its clients would drop the cookies at once.
+function withoutExpiry(response) {
+  const setHeader = response.setHeader.bind(response);
+  const lasting = (cookie) => cookie.replace(/; expires=(?![^;]*1970)[^;]*/i, '');
+  response.setHeader = (name, value) => (
+    setHeader(name, /^set-cookie$/i.test(name) ? [value].flat().map(lasting) : value));
+}
+
 async function serve(request, response) {
+  withoutExpiry(response);
   const [, first, second] = request.url.split('/');
   if (first === 'control') {
     response.end(JSON.stringify(await commands[second](await json(request)) ?? null));

@@ -6,6 +6,9 @@ use crate::lab::Lab;
 use crate::process::run;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const DAY: u64 = 86_400;
 
 /// The library that shifts the clock, and its file with the shift.
 #[derive(Debug)]
@@ -35,6 +38,20 @@ impl Calendar {
     pub fn set(&self, days: i32) -> Result<()> {
         let file = File::options().write(true).open(&self.days)?;
         Ok(file.write_all_at(format!("{days:8}").as_bytes(), 0)?)
+    }
+
+    /// Puts the calendar on this day, counted from 1970.
+    pub fn set_day(&self, day: u64) -> Result<()> {
+        let today = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / DAY;
+        self.set(i32::try_from(day)? - i32::try_from(today)?)
+    }
+
+    /// The present time by this calendar, since 1970.
+    pub fn now(&self) -> Result<Duration> {
+        let days: i32 = fs::read_to_string(&self.days)?.trim().parse()?;
+        let shift = Duration::from_secs(DAY) * days.unsigned_abs();
+        let real = SystemTime::now().duration_since(UNIX_EPOCH)?;
+        Ok(if days < 0 { real - shift } else { real + shift })
     }
 
     /// Gives a container a calendar of its own, with the present date of this one.

@@ -396,8 +396,7 @@ impl<P: Endpoint> Trio<P> {
             let all: Vec<Value> = serde_json::from_str(&text)?;
             let voters = all.iter().filter(|m| m["voter"] == true);
             let voters: Vec<&str> = voters.filter_map(|m| m["name"].as_str()).collect();
-            // Release 0.1.0 has a word of its own.
-            let is_in = |m: &Value| m["stage"] == "MEMBER_STAGE_UNSPECIFIED" || m["stage"] == "in";
+            let is_in = |m: &Value| m["stage"] == "MEMBER_STAGE_UNSPECIFIED";
             let settled = all.iter().all(|m| is_in(m) && m["voter"] == true);
             ensure!(voters == names && settled, "{text}");
             Ok(true)

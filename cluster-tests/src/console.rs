@@ -1,7 +1,7 @@
 //! The web console beside a member, and clients that reach it with curl.
 
 use crate::lab::Lab;
-use crate::member::{CONSOLE_SOCKET, Member, binary};
+use crate::member::{CONSOLE_SOCKET, Member};
 use crate::process::{Process, output};
 use crate::{Result, patience, secs, until};
 use anyhow::{Context, ensure};
@@ -30,7 +30,7 @@ impl Console {
     /// with [`WITH_CONSOLE`](crate::member::WITH_CONSOLE), and has the inner IPv4 `address`.
     pub fn start(lab: &Lab, host: &str, member: &Member, address: &str) -> Result<Self> {
         let namespace = lab.namespace(host);
-        let program = binary()?;
+        let program = member.tools()?;
         let dir = lab.dir_of(&format!("{host}-console"))?;
         let socket = member.dir().join(CONSOLE_SOCKET).display().to_string();
         let state = dir.join("state").display().to_string();
@@ -281,4 +281,12 @@ pub fn attribute(tag: &str, name: &str) -> Option<String> {
     let (_, rest) = tag.split_once(&format!("{name}=\""))?;
     let (value, _) = rest.split_once('"')?;
     Some(value.replace("&#38;", "&").replace("&amp;", "&"))
+}
+
+/// The text of the element with this ID, without blanks.
+pub fn text_of(page: &str, id: &str) -> Result<String> {
+    let after = page.split_once(&format!("id=\"{id}\""));
+    let text = after.and_then(|(_, rest)| rest.split(['>', '<']).nth(1));
+    let text = text.with_context(|| format!("no #{id} in {page}"))?;
+    Ok(text.split_whitespace().collect())
 }

@@ -12,6 +12,7 @@
 //! Nothing leaves the namespaces: there is no uplink and no default route, so
 //! traffic between protected hosts can only arrive through a tunnel.
 
+pub mod account;
 pub mod bgp;
 pub mod browser;
 pub mod calendar;
@@ -27,6 +28,7 @@ pub mod decrypt;
 pub mod drops;
 pub mod duo;
 pub mod eap;
+pub mod earlier;
 pub mod ecmp;
 pub mod fencer;
 pub mod fleet;

@@ -112,6 +112,8 @@ pub struct Member {
     dir: PathBuf,
     /// The binary that it runs, if not the one under test.
     program: Option<String>,
+    /// The binary for its `ctl` and its other commands, if not the one under test.
+    tools: Option<String>,
 }
 
 impl Member {
@@ -139,6 +141,7 @@ impl Member {
             namespace: lab.namespace(host),
             dir,
             program: None,
+            tools: None,
         };
         run(&[&binary()?, "keygen", "--out", &member.path("key")?])?;
         member.write_config(connections, pools)?;
@@ -158,12 +161,24 @@ impl Member {
             namespace: lab.namespace(host),
             dir,
             program: None,
+            tools: None,
         })
     }
 
     /// Has the member run another binary from its next start on.
     pub fn use_program(&mut self, program: &str) {
         self.program = Some(program.to_owned());
+    }
+
+    /// Like [`Self::use_program`], and has that binary run the member's commands too.
+    pub fn install(&mut self, program: &str) {
+        self.use_program(program);
+        self.tools = Some(program.to_owned());
+    }
+
+    /// The binary that runs its commands.
+    pub(crate) fn tools(&self) -> Result<String> {
+        self.tools.clone().map_or_else(binary, Ok)
     }
 
     fn write_config(&self, connections: &[Connection], pools: &[Pool]) -> Result<()> {
@@ -375,7 +390,7 @@ impl Member {
 
     /// Like [`Self::ctl`], and returns whether `doctor` or `trace` has found a fault.
     pub fn diagnosis(&self, args: &[&str]) -> Result<(String, bool)> {
-        let program = binary()?;
+        let program = self.tools()?;
         let socket = self.path("admin.sock")?;
         let mut command = vec![program.as_str(), "ctl", "--socket", &socket];
         command.extend(args);
@@ -396,7 +411,7 @@ impl Member {
     /// Runs `evergate COMMAND --config … ARGS` on the host of a stopped member and returns all its
     /// output.
     pub fn offline(&self, arguments: &[&str]) -> Result<String> {
-        let program = binary()?;
+        let program = self.tools()?;
         let config = self.path("evergate.toml")?;
         let (command, arguments) = arguments.split_first().context("no command")?;
         let in_namespace = ["ip", "netns", "exec", &self.namespace, &program];
@@ -588,13 +603,10 @@ fn lower(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_lowercase()
 }
 
-/// An SPI: a number, a decimal string, or a hexadecimal string of release 0.1.0.
+/// An SPI, which is a decimal string if it has 64 bits.
 pub(crate) fn number(value: &Value) -> u64 {
     match value {
-        Value::String(text) => match text.strip_prefix("0x") {
-            Some(hex) => u64::from_str_radix(hex, 16).unwrap_or(0),
-            None => text.parse().unwrap_or(0),
-        },
+        Value::String(text) => text.parse().unwrap_or(0),
         other => other.as_u64().unwrap_or(0),
     }
 }

@@ -38,6 +38,16 @@ impl Provider {
     /// Starts a provider without accounts at an address that `host` has. Browsers may return to
     /// these origins, and the first of them gets the logout tokens.
     pub fn start(lab: &Lab, address: &str, origins: &[&str]) -> Result<Self> {
+        Self::start_in(lab, address, origins, &[])
+    }
+
+    /// The same with these variables in its environment.
+    pub fn start_in(
+        lab: &Lab,
+        address: &str,
+        origins: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Result<Self> {
         let installed = run(&[&format!("{TESTS}/scripts/oidc-provider")])?;
         let (node, modules) = installed.trim().split_once('\n').context("no two paths")?;
         let dir = lab.dir_of("provider")?;
@@ -63,6 +73,7 @@ impl Provider {
             ("NODE_PATH", modules),
             ("NODE_TLS_REJECT_UNAUTHORIZED", "0"),
         ];
+        let env = [&env, environment].concat();
         let provider = Self {
             _process: Process::start(&command, &env, &dir.join("provider.log"))?,
             control: Client::new(lab, &issuer),

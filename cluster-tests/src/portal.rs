@@ -2,7 +2,7 @@
 
 use crate::console::Client;
 use crate::lab::Lab;
-use crate::member::{Member, PORTAL_SOCKET, binary};
+use crate::member::{Member, PORTAL_SOCKET};
 use crate::process::{Process, run};
 use crate::sa::Endpoint;
 use crate::strongswan::{Esp, StrongSwan};
@@ -17,7 +17,7 @@ pub const URL: &str = "https://192.0.2.2";
 /// with [`WITH_PORTAL`](crate::member::WITH_PORTAL).
 pub fn start(lab: &Lab, host: &str, member: &Member) -> Result<Process> {
     let namespace = lab.namespace(host);
-    let program = binary()?;
+    let program = member.tools()?;
     let dir = lab.dir_of(&format!("{host}-portal"))?;
     let socket = member.dir().join(PORTAL_SOCKET).display().to_string();
     let state = dir.join("state").display().to_string();
@@ -39,6 +39,12 @@ pub fn client(lab: &Lab, text: &str) -> Result<Client> {
         Ok(true)
     })?;
     Ok(client)
+}
+
+/// The token of a one-time link.
+pub fn token_of(link: &str) -> Result<&str> {
+    let token = link.split_once("?token=").map(|(_, token)| token);
+    token.with_context(|| format!("no token in {link}"))
 }
 
 /// strongSwan as it is shipped, with a profile as it was downloaded.

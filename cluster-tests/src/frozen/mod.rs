@@ -12,13 +12,14 @@
 //! certificates last until 2120, and the member's own certificate is issued for each start.
 
 pub mod checksums;
+pub mod full;
 
 use crate::cluster::{host, wire};
 use crate::connection::{Connection, SECRET};
 use crate::duo::C1;
 use crate::eap::{Eap, PASSWORD, USER};
 use crate::flow::Flow;
-use crate::lab::{Family::V4, Lab, PROTECTED, inside};
+use crate::lab::{Family::V4, Lab, PROTECTED, inside, walk};
 use crate::member::{Member, binary};
 use crate::pki::{Key, Pki};
 use crate::process::run;
@@ -36,6 +37,15 @@ const STATE: &str = "state.tar.gz";
 const BACKUP: &str = "cluster.backup";
 const USERS: &str = "users.txt";
 const TUNNELS: &str = "tunnels.txt";
+
+/// The way in which this build opens the state of a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// As it is, with its SAs.
+    InPlace,
+    /// By a migration, which ends the SAs.
+    Migrated,
+}
 
 /// Runs a member with real peers, and writes what it leaves to the directory `release`.
 pub fn make(release: &Path) -> Result<()> {
@@ -55,7 +65,7 @@ pub fn make(release: &Path) -> Result<()> {
     let add = ["user", "add", USER, "--group", "staff", "--password-file"];
     member.ctl(&[&add[..], &[text(&password)?]].concat())?;
     laptop.initiate("c3", "c3")?;
-    take_snapshot(&mut member)?;
+    take_snapshot(std::slice::from_mut(&mut member))?;
     // What follows is only in the log.
     site.initiate(C1, C1)?;
     let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
@@ -70,23 +80,23 @@ pub fn make(release: &Path) -> Result<()> {
     member.stop()?;
 
     fs::copy(member.dir().join("cluster.key"), config.join("cluster.key"))?;
-    let archive = release.join(STATE);
-    let from = text(member.dir())?;
-    let tar = ["tar", "--sparse", "--owner=0", "--group=0", "-C", from];
-    run(&[&tar[..], &["-czf", text(&archive)?, "state"]].concat())?;
+    archive_state(&member, release)?;
     drop((site, laptop));
     lab.passed();
     Ok(())
 }
 
 /// Starts a member from a copy of the release's state, and then from its backup.
-pub fn open(release: &Path) -> Result<()> {
+pub fn open(release: &Path, opening: Opening) -> Result<()> {
     let mut lab = new_lab()?;
     let mut member = install(&lab, &release.join("config"))?;
     let archive = release.join(STATE);
     let backup = release.join(BACKUP);
     run(&["tar", "-C", text(member.dir())?, "-xzf", text(&archive)?])?;
-    let has_tunnels = |member: &Member| same(&release.join(TUNNELS), &tunnels(member)?);
+    let has_tunnels = |member: &Member| match opening {
+        Opening::InPlace => same(&release.join(TUNNELS), &tunnels(member)?),
+        Opening::Migrated => is_migrated(member),
+    };
     start(&mut member)?;
     has_configuration(&member, release).context("from the state")?;
     has_tunnels(&member)?;
@@ -103,6 +113,32 @@ pub fn open(release: &Path) -> Result<()> {
     member.stop()?;
     lab.passed();
     Ok(())
+}
+
+/// Checks that a running member has no SAs, and has kept the files of the earlier release.
+pub fn is_migrated(member: &Member) -> Result<()> {
+    let sas = member.sas()?;
+    ensure!(sas.is_empty(), "SAs have outlasted the migration: {sas:?}");
+    let kept = walk(&member.dir().join("state/before-migration")).context("before-migration")?;
+    ensure!(!kept.is_empty(), "the old files are gone");
+    Ok(())
+}
+
+/// Of the members that have printed these reports of `evergate recover`, the index of the one that
+/// the operator is told to choose.
+pub fn most_advanced(reports: &[String]) -> Result<usize> {
+    let mut ends = Vec::new();
+    for report in reports {
+        let number = |before: &str| -> Option<u64> {
+            let (_, rest) = report.split_once(before)?;
+            rest.split([' ', ',']).next()?.parse().ok()
+        };
+        let end = number(" of term ").zip(number("ends with entry "));
+        ends.push(end.with_context(|| format!("no end of the log in {report}"))?);
+    }
+    (0..ends.len())
+        .max_by_key(|n| ends[*n])
+        .context("no report")
 }
 
 fn new_lab() -> Result<Lab> {
@@ -153,18 +189,32 @@ fn start(member: &mut Member) -> Result<()> {
     member.ctl(&["wait", "--timeout", &seconds]).map(drop)
 }
 
-/// Rotates the cluster key, which makes the member take a snapshot and purge its log.
-fn take_snapshot(member: &mut Member) -> Result<()> {
-    let key = member.dir().join("cluster.key");
-    run(&[&binary()?, "keygen", "--rotate", text(&key)?])?;
-    member.process()?.signal(Signal::SIGHUP)?;
+/// Rotates the cluster key, which makes the members take a snapshot and purge their logs.
+fn take_snapshot(members: &mut [Member]) -> Result<()> {
+    let key = members[0].dir().join("cluster.key");
+    run(&[&members[0].tools()?, "keygen", "--rotate", text(&key)?])?;
+    for member in &members[1..] {
+        fs::copy(&key, member.dir().join("cluster.key"))?;
+    }
+    for member in &mut *members {
+        member.process()?.signal(Signal::SIGHUP)?;
+    }
     until(secs(60), "only the new key is needed", || {
-        let keys: Vec<Value> = serde_json::from_str(&member.ctl(&["keys", "--json"])?)?;
-        Ok(keys.len() == 2 && keys.iter().all(|key| key["needed"] == key["first"]))
+        let keys: Vec<Value> = serde_json::from_str(&members[0].ctl(&["keys", "--json"])?)?;
+        let is_rotated = keys.iter().all(|key| key["needed"] == key["first"]);
+        Ok(keys.len() == 2 * members.len() && is_rotated)
     })?;
-    let snapshots = entries(&member.dir().join("state/snapshots"))?;
+    let snapshots = entries(&members[0].dir().join("state/snapshots"))?;
     ensure!(!snapshots.is_empty(), "the member has taken no snapshot");
     Ok(())
+}
+
+/// Writes the state directory of a stopped member to its archive in `directory`.
+fn archive_state(member: &Member, directory: &Path) -> Result<()> {
+    let archive = directory.join(STATE);
+    let from = text(member.dir())?;
+    let tar = ["tar", "--sparse", "--owner=0", "--group=0", "-C", from];
+    run(&[&tar[..], &["-czf", text(&archive)?, "state"]].concat()).map(drop)
 }
 
 /// Checks the users, and that this build reads the file as the policy that the release made of it.
@@ -212,7 +262,7 @@ fn tunnels(member: &Member) -> Result<String> {
 fn lines(member: &Member, command: &[&str], keys: &[&str]) -> Result<String> {
     let mut items: Vec<Value> = serde_json::from_str(&member.ctl(command)?)?;
     ensure!(!items.is_empty(), "ctl {command:?} lists nothing");
-    // Releases differ in the notation of SPIs.
+    // The frozen files have SPIs in hexadecimal.
     let lists = items
         .iter_mut()
         .filter_map(|item| item["ikes"].as_array_mut());

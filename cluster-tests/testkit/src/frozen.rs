@@ -24,13 +24,16 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("frozen")
 }
 
+/// The name of the directory with the full states, which is beside those of the releases.
+pub const FULL: &str = "full";
+
 /// The directory of each frozen release.
 ///
 /// # Errors
 /// If they cannot be listed.
 pub fn releases() -> Result<Vec<PathBuf>> {
     let mut all = entries(&root())?;
-    all.retain(|path| path.is_dir());
+    all.retain(|path| path.is_dir() && !path.ends_with(FULL));
     Ok(all)
 }
 

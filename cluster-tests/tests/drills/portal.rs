@@ -49,14 +49,6 @@ fn is_refusal(answer: &Answer, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// The text of the element with this ID, without blanks.
-pub(crate) fn text_of(page: &str, id: &str) -> Result<String> {
-    let after = page.split_once(&format!("id=\"{id}\""));
-    let text = after.and_then(|(_, rest)| rest.split(['>', '<']).nth(1));
-    let text = text.with_context(|| format!("no #{id} in {page}"))?;
-    Ok(text.split_whitespace().collect())
-}
-
 /// Checks that a client has no session.
 fn is_signed_out(client: &Client) -> Result<()> {
     let answer = client.get("/")?;

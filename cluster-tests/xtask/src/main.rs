@@ -9,6 +9,7 @@
 
 mod binaries;
 mod coverage;
+mod earlier;
 mod freeze;
 mod fuzz;
 mod guest;
@@ -88,11 +89,24 @@ enum Task {
     /// run fails unless the same SAs carry a strongSwan's traffic throughout, and prints the
     /// losses.
     UpgradeFrom(upgrade_from::Args),
+    /// Build the programs of an earlier commit, for the drills that upgrade its packages
+    ///
+    /// They are kept in target/cluster-tests/earlier, or in the directory that EVERGATE_EARLIER
+    /// names, under the first eight digits of the hash. Programs that are there are used as they
+    /// are.
+    BuildEarlier {
+        /// The commit or tag
+        commit: String,
+    },
     /// Write a release's state, backup, configuration and messages to cluster-tests/frozen
     ///
     /// Run it once, on the commit of the release. Tests then open these files with every later
     /// build. A release that is frozen is never written again.
     Freeze(freeze::Args),
+    /// Write a full state and backup of an earlier commit to cluster-tests/frozen/full
+    ///
+    /// The programs are those of build-earlier. A state that is frozen is never written again.
+    FreezeEarlier(freeze::Earlier),
     /// Import the configuration of every host in strongSwan's IKEv2 test scenarios
     ///
     /// Prints how often each note of the import occurs, and fails if a file gives no valid policy.
@@ -132,7 +146,9 @@ fn main() -> Result<ExitCode> {
         Task::Guest(args) => args.run(),
         Task::Kubernetes(args) => args.run(),
         Task::UpgradeFrom(args) => args.run(),
+        Task::BuildEarlier { commit } => earlier::build(&commit).map(drop),
         Task::Freeze(args) => args.run(),
+        Task::FreezeEarlier(args) => args.run(),
         Task::ImportScenarios { gateway, source } => exec(
             script("import-scenarios")
                 .arg(gateway.release()?)

@@ -275,7 +275,7 @@ impl Administrator<'_> {
         let form = format!("csrf={}&format=strongswan&label=Laptop", alice.csrf()?);
         let page = alice.post("/devices", &form)?.has_status(200)?.text();
         ensure!(page.contains("must approve this device"), "{page}");
-        let text = |id| crate::portal::text_of(&page, id);
+        let text = |id| evergate_cluster_tests::console::text_of(&page, id);
         let form = format!("login={}&password={}", text("login")?, text("password")?);
         let archive = self.lab.dir().join("profile.tar");
         fs::write(

@@ -1,14 +1,14 @@
 //! A standalone member, and an invited person with a password and one-time codes.
 
 use super::reach::{AT_ONCE, DATABASE, RESOLVER, Reach, TO_WIKI, WIKI};
-use super::{LAPTOP, ctl, ctl_json, enable_remote_access, is_refusal, is_signed_out, text_of};
+use super::{LAPTOP, ctl, ctl_json, enable_remote_access, is_refusal, is_signed_out};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::Connection;
-use evergate_cluster_tests::console::{Answer, Client, attribute};
+use evergate_cluster_tests::console::{Answer, Client, attribute, text_of};
 use evergate_cluster_tests::inner::Download;
 use evergate_cluster_tests::lab::{Family, Lab};
 use evergate_cluster_tests::member::{Member, PORTAL_SOCKET, WITH_PORTAL};
-use evergate_cluster_tests::portal::{self, Laptop, URL};
+use evergate_cluster_tests::portal::{self, Laptop, URL, token_of};
 use evergate_cluster_tests::process::{Process, run};
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::fs;
@@ -65,12 +65,6 @@ impl Office {
         let form = format!("user=bob&password={password}&code={code}");
         self.anybody.post("/sign-in", &form)
     }
-}
-
-/// The token of a one-time link.
-fn token_of(link: &str) -> Result<&str> {
-    let token = link.split_once("?token=").map(|(_, token)| token);
-    token.with_context(|| format!("no token in {link}"))
 }
 
 /// The one-time code of a key, so many seconds from now.
