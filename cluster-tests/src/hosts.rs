@@ -9,7 +9,7 @@ use crate::lab::Lab;
 use crate::member::binary;
 use crate::pages::section;
 use crate::process::{Process, run};
-use crate::{Result, secs, until};
+use crate::{Result, earlier, secs, until};
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::fs;
@@ -152,6 +152,24 @@ impl Hosts {
         command.extend([signer, &build, version]);
         command.extend(homes.iter().map(String::as_str));
         run(&command).map(drop)
+    }
+
+    /// Puts the Debian package of an earlier release into each `/root/earlier`. It has the
+    /// [programs](earlier::program) of that commit, and is made by its own packaging.
+    pub fn provide_earlier(&self, commit: &str) -> Result<()> {
+        let script = r#"mkdir earlier; cd earlier
+            git -C "$1" archive "$2" | tar -x
+            for program in "$3"*; do strip -o "${program##*/}" "$program"; done
+            packaging/build deb --quick --binary evergate --output release --maintainer "$4"
+            for home in ../m?/root; do mkdir "$home/earlier"; ln release/*.deb "$home/earlier"; done
+            rm -r "$PWD""#;
+        let lab = self.lab.dir().to_str().context("path")?;
+        let program = earlier::program(commit)?.display().to_string();
+        let maintainer = format!("A Drill <{PUBLISHER}>");
+        let shell = [
+            "env", "-C", lab, "bash", "-eo", "pipefail", "-c", script, "-",
+        ];
+        run(&[&shell[..], &[TOP, commit, &program, &maintainer]].concat()).map(drop)
     }
 
     /// Installs packages of Debian on one host, and starts their services. This machine only

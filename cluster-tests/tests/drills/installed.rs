@@ -4,6 +4,7 @@ mod clients;
 mod compromise;
 mod lemonldap;
 mod signatures;
+mod upgrade;
 mod years;
 
 use crate::health::{ACCEPT_CALLS, DROP_CALLS};

@@ -9,11 +9,12 @@ use super::report::{self, Stages};
 use super::task::{Outcome, Part, Played};
 use super::{schedule, tiers};
 use crate::project::{self, command, head, stdout_of, target, today};
-use crate::{fuzz, release};
+use crate::{earlier, fuzz, release};
 use anyhow::{Context, anyhow};
 use clap::ValueEnum;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::class::Tier;
+use evergate_cluster_tests::earlier::{OLDER, PREVIOUS};
 use evergate_cluster_tests::member::PRODUCTION;
 use evergate_cluster_tests::record::{self, Pass};
 use std::process::ExitCode;
@@ -52,6 +53,11 @@ pub(super) fn run(suites: &[Suite], names: &[&str]) -> Result<ExitCode> {
             for task in &mut tasks {
                 task.environment
                     .push((PRODUCTION.to_owned(), binary.clone()));
+            }
+        }
+        if part == Part::Upgrade {
+            for commit in [PREVIOUS, OLDER] {
+                stages.time(&format!("build of {commit}"), || earlier::build(commit))?;
             }
         }
         let began = Instant::now();

@@ -37,7 +37,7 @@ pub(crate) enum Part {
     Guest,
     /// Fuzz targets, with new inputs.
     Fuzzing,
-    /// A rolling upgrade from the first release, and its rollback.
+    /// Upgrades from earlier releases, with their real programs.
     Upgrade,
     /// The chart in a real Kubernetes cluster.
     Kubernetes,

@@ -6,10 +6,11 @@ use crate::project::{ALL_PACKAGES, head, script_path, top, xtask};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::class::{Class, Kernel, Plant, Tier, Timing};
+use evergate_cluster_tests::earlier::PREVIOUS;
 use evergate_cluster_tests::invariant::Invariant;
 
-/// The commit of release 0.1.0, from which every build must upgrade.
-const FIRST_RELEASE: &str = "50ab78d8";
+/// The beginning of the names of the drills that need the programs of earlier releases.
+const UPGRADES: &str = "installed::upgrade::";
 
 /// The name that selects the doctests.
 const DOCTESTS: &str = "doctests";
@@ -75,6 +76,7 @@ pub(crate) fn drills(suite: &Suite) -> Result<Vec<Task>> {
 fn drill(suite: &Suite, name: &str, class: Class) -> Task {
     let part = match class.kernel {
         Kernel::Host if suite.is("interop") => Part::Interop,
+        Kernel::Host if name.starts_with(UPGRADES) => Part::Upgrade,
         Kernel::Host => Part::Drills,
         Kernel::Guest | Kernel::NewerGuest => Part::Guest,
     };
@@ -142,7 +144,7 @@ fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
         intruder(suites)?,
         check(Part::Guest, "the guest itself", &[&guest, "--self-check"]),
         of_xtask(Part::Fuzzing, "all targets", &["fuzz"]),
-        alone(Part::Upgrade, &["upgrade-from", FIRST_RELEASE]),
+        alone(Part::Upgrade, &["upgrade-from", PREVIOUS]),
         alone(Part::Kubernetes, &["kubernetes", "--binaries", &binaries]),
     ])
 }
