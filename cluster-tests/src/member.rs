@@ -428,6 +428,13 @@ impl Member {
         Ok(text)
     }
 
+    /// Runs `evergate check` on the member's file.
+    pub fn check(&self) -> Result<String> {
+        let in_namespace = ["ip", "netns", "exec", &self.namespace];
+        let check = [&self.tools()?, "check", &self.path("evergate.toml")?];
+        run(&[&in_namespace[..], &check].concat())
+    }
+
     /// `ctl status --json`.
     pub fn status(&self) -> Result<Value> {
         Ok(serde_json::from_str(&self.ctl(&["status", "--json"])?)?)

@@ -53,7 +53,7 @@ fn restart(frozen: &mut Frozen) -> Result<()> {
 /// Opens the state of a member that is alone, and reads it again from what this build has written.
 fn open(release: &Path, shape: Shape) -> Result<()> {
     let mut frozen = unpack(release, shape)?;
-    frozen.member(0).offline(&["check"])?;
+    frozen.member(0).check()?;
     frozen.start(0, 1)?;
     frozen.lists_the_same(0)?;
     match opening(release) {
@@ -129,7 +129,7 @@ fn a_standalone_member_without_a_snapshot_migrates_by_itself() -> Result<()> {
 
 /// The check and the start both fail, and name the step.
 fn refuses_to_start(frozen: &mut Frozen, n: usize) -> Result<()> {
-    let said = refused(frozen.member(n).offline(&["check"]))?.to_string();
+    let said = refused(frozen.member(n).check())?.to_string();
     ensure!(said.contains("evergate recover"), "{said}");
     frozen.spawn(n)?;
     let member = frozen.member(n);
