@@ -8,7 +8,10 @@ use super::{
     member_list::MemberList,
     meta::{log_id, vote},
     renewals::Attachment,
-    transport::{decode, encode},
+    transport::{
+        decode, encode,
+        messages::{Canvass, HeartbeatAnswer},
+    },
     types::{Membership, NodeId, ProposalBatch, RaftNode, SnapshotMeta, TypeConfig},
 };
 use bytes::Bytes;
@@ -17,9 +20,8 @@ use evergate_ownership::Promise;
 use openraft::{
     Entry, EntryPayload,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+        TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -58,7 +60,6 @@ fn membership() -> Membership {
 }
 
 fn replication() -> Vec<Sample> {
-    type Answer = AppendEntriesResponse<TypeConfig>;
     let leader = vote((7, 2, true));
     let last = log_id((6, 300));
     let batch = ProposalBatch {
@@ -82,10 +83,10 @@ fn replication() -> Vec<Sample> {
         leader_commit: Some(log_id((6, 299))),
     };
     let answers = [
-        Answer::Success,
-        Answer::PartialSuccess(Some(last)),
-        Answer::Conflict,
-        Answer::HigherVote(leader),
+        HeartbeatAnswer::Success,
+        HeartbeatAnswer::PartialSuccess(Some(last)),
+        HeartbeatAnswer::Conflict,
+        HeartbeatAnswer::HigherVote(leader),
     ];
     let results: [StreamAppendResult<TypeConfig>; 3] = [
         Ok(Some(last)),
@@ -122,10 +123,10 @@ fn elections() -> Vec<Sample> {
     let leader = vote((7, 2, true));
     let candidate = vote((8, 3, false));
     let last = Some(log_id((6, 300)));
-    let request = VoteRequest::<TypeConfig> {
+    let request = Canvass {
         vote: candidate,
         last_log_id: last,
-        leadership_transfer: true,
+        is_transfer: true,
     };
     let answer = VoteResponse::<TypeConfig>::new(candidate, last, true);
     let transfer = TransferLeaderRequest::<TypeConfig>::new(leader, 3, last);

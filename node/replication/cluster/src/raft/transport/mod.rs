@@ -11,6 +11,7 @@ mod expected;
 mod forward;
 mod lease_heartbeat_stream;
 mod listener;
+pub(super) mod messages;
 mod network;
 mod refusals;
 mod relay;

@@ -3,7 +3,9 @@
 use super::{
     MemberClients, SNAPSHOT_PART, TO_NODE,
     client::{Purpose, RaftRpcClient, within},
-    decode, electing, encode, vote_held,
+    decode, electing, encode,
+    messages::{Canvass, HeartbeatAnswer},
+    vote_held,
 };
 use crate::raft::{
     CopyKind,
@@ -23,7 +25,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError,
         StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
         VoteResponse,
     },
@@ -168,7 +170,7 @@ impl RaftLink {
     fn checked(
         &self,
         answer: StreamAppendResult<TypeConfig>,
-    ) -> Result<StreamAppendResult<TypeConfig>, RpcFailure> {
+    ) -> Result<AppendResult<TypeConfig>, RpcFailure> {
         match &answer {
             Ok(Some(last)) => {
                 _ = self
@@ -182,7 +184,7 @@ impl RaftLink {
             }
             _ => {}
         }
-        Ok(answer)
+        Ok(answer.map_err(AppendError::from))
     }
 
     fn lease_heartbeats(&self) -> Option<&LeaseHeartbeats> {
@@ -246,7 +248,7 @@ impl RaftLink {
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+    ) -> Result<AppendResult<TypeConfig>, Status> {
         let payload = Payload {
             value: encode(&request)?,
         };
@@ -255,19 +257,22 @@ impl RaftLink {
         let peers = self.peers.clone();
         let id = self.id;
         let sent = Instant::now();
-        // A heartbeat refers to the last entry that the node has acknowledged.
-        let has_acknowledged = request.prev_log_id.is_some();
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
         let call = Task::contained("replication-call").spawn(async move {
             let reply = within(LATE, client.append(message)).await?;
-            let answer: AppendEntriesResponse<TypeConfig> = decode(&reply.into_inner().value)?;
-            if let Some(peers) = peers.filter(|_| answer.is_success()) {
+            let answer: HeartbeatAnswer = decode(&reply.into_inner().value)?;
+            if let Some(peers) = peers.filter(|_| answer == HeartbeatAnswer::Success) {
                 peers.vote_held(id, &request.vote, sent, Duration::ZERO);
             }
             Result::<_, Status>::Ok(answer)
         });
         match call.await.map_err(|e| Status::internal(e.to_string()))?? {
-            AppendEntriesResponse::Conflict if has_acknowledged => Err(self.shrunk()),
-            answer => Ok(answer),
+            HeartbeatAnswer::Success => Ok(Ok(last)),
+            HeartbeatAnswer::PartialSuccess(upto) => Ok(Ok(upto)),
+            HeartbeatAnswer::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
+            // A heartbeat refers to the last entry that the node has acknowledged.
+            HeartbeatAnswer::Conflict if previous.is_some() => Err(self.shrunk()),
+            HeartbeatAnswer::Conflict => Err(Status::internal("a conflict with no entry")),
         }
     }
 
@@ -326,7 +331,7 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcFailure> {
+    ) -> Result<AppendResult<TypeConfig>, RpcFailure> {
         let answer = time::timeout(option.hard_ttl(), self.beat(request)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         match answer {
@@ -347,7 +352,7 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcFailure>>, RpcFailure>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcFailure>>, RpcFailure>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -402,10 +407,11 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
             lease_heartbeats.vote_hold().voted(term);
             lease_heartbeats.backoff().entered(term, Instant::now());
         }
-        if !request.leadership_transfer {
+        let canvass = Canvass::from(&request);
+        if !canvass.is_transfer {
             self.may_stand()?;
         }
-        self.ask(&request, option.hard_ttl(), |mut c, p| async move {
+        self.ask(&canvass, option.hard_ttl(), |mut c, p| async move {
             c.vote(p).await
         })
         .await
@@ -427,8 +433,9 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         let deadline = self
             .lease_heartbeats()
             .map_or(option.hard_ttl(), LeaseHeartbeats::election_time);
+        let canvass = Canvass::from(&request);
         let asked = self.ask(
-            &request,
+            &canvass,
             deadline,
             |mut c, p| async move { c.pre_vote(p).await },
         );

@@ -2,7 +2,10 @@
 
 use super::{
     GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE, attach, attached, decode, electing, encode,
-    ensure_confirmed, services::Services, vote_held,
+    ensure_confirmed,
+    messages::{Canvass, HeartbeatAnswer},
+    services::Services,
+    vote_held,
 };
 use crate::{
     entry,
@@ -50,8 +53,7 @@ use futures::{
 use openraft::{
     async_runtime::WatchReceiver as _,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
     },
 };
 use serde::Serialize;
@@ -257,8 +259,8 @@ impl Member for RpcHandler {
         note_leader(&self.lease_heartbeats, &rpc);
         // A heartbeat refers to the last entry that this node has acknowledged.
         let has_acknowledged = rpc.prev_log_id.is_some();
-        let answer = raft.append_entries(rpc).await.map_err(failed)?;
-        if has_acknowledged && matches!(answer, AppendEntriesResponse::Conflict) {
+        let answer = HeartbeatAnswer::from(raft.append_entries(rpc).await.map_err(failed)?);
+        if has_acknowledged && answer == HeartbeatAnswer::Conflict {
             let log = self.log.clone();
             let shared = Arc::clone(&self.admission.shared);
             Task::essential("rollback")
@@ -278,7 +280,8 @@ impl Member for RpcHandler {
         let requests = decode_requests(request.into_inner())
             .inspect(move |rpc| note_leader(&lease_heartbeats, rpc));
         let results = raft.stream_append(requests).map(|result| {
-            let value: Result<_, StreamAppendError<TypeConfig>> = result.map_err(failed)?;
+            let value: Result<_, StreamAppendError<TypeConfig>> =
+                result.map_err(failed)?.map_err(Into::into);
             Ok(Payload {
                 value: encode(&value)?,
             })
@@ -288,13 +291,14 @@ impl Member for RpcHandler {
 
     async fn vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
-        let mut rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        let canvass: Canvass = decode(&request.into_inner().value)?;
+        let mut rpc = VoteRequest::from(canvass);
         let (term, ..) = vote_parts(&rpc.vote);
-        let ballot = self.lease_heartbeats.ballot(term, rpc.leadership_transfer);
+        let ballot = self.lease_heartbeats.ballot(term, canvass.is_transfer);
         let ballot = ballot.ok_or_else(vote_held)?;
-        // Only the vote hold counts, and this flag keeps Raft from applying its own, longer
-        // promise.
-        rpc.leadership_transfer = true;
+        // Only the vote hold counts. Raft sets its own, longer promise aside for a transfer from
+        // the leader that it follows.
+        rpc.leadership_transfer_from = Some(raft.server_metrics().borrow_watched().vote);
         let lease_heartbeats = self.lease_heartbeats.clone();
         // The outcome must be learnt even if the caller stops waiting.
         let deciding = Task::contained("member-request").spawn(async move {
@@ -310,7 +314,7 @@ impl Member for RpcHandler {
 
     async fn pre_vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
-        let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
+        let rpc = VoteRequest::from(decode::<Canvass>(&request.into_inner().value)?);
         if self.lease_heartbeats.is_bound() {
             self.lease_heartbeats.refused_candidate().notify_waiters();
             return Err(vote_held());
