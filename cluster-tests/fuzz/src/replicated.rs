@@ -2,7 +2,7 @@
 //! cluster key, but it may be corrupt or from a different version.
 
 use evergate_ike::record::Record;
-use evergate_state::{Entry, State};
+use evergate_state::{DecodeError, Entry, FormatVersion, State};
 
 /// Reads bytes as a snapshot, as an entry of the log, and as a record.
 ///
@@ -14,16 +14,36 @@ pub fn replicated(input: &[u8]) {
         assert_eq!(postcard::from_bytes(&bytes), Ok(record));
     }
     let mut state = State::new();
-    if let Ok(read) = State::from_snapshot(input) {
+    if let Ok(read) = State::from_backup(input) {
         let bytes = read.to_snapshot();
         let again = State::from_snapshot(&bytes).expect("we read what we write");
         assert_eq!(again.to_snapshot(), bytes);
         state = read;
     }
+    if let Ok(entry) = Entry::decode(input, FormatVersion::LATEST) {
+        survives_the_log(&entry);
+    }
     let Ok((entry, _)) = postcard::take_from_bytes::<Entry>(input) else {
         return;
     };
+    survives_the_log(&entry);
     let mut other = State::from_snapshot(&state.to_snapshot()).expect("we read what we write");
     assert_eq!(state.apply(&entry), other.apply(&entry), "other outcomes");
     assert_eq!(state.to_snapshot(), other.to_snapshot(), "other states");
+}
+
+/// Checks that an entry is read as it was written, in each format that has its commands.
+pub(crate) fn survives_the_log(entry: &Entry) {
+    for format in [FormatVersion::SECOND, FormatVersion::THIRD] {
+        if entry.commands.iter().any(|c| c.format_version() > format) {
+            continue;
+        }
+        let mut bytes = Entry::head(entry.at, entry.commands.len());
+        for command in &entry.commands {
+            command.encode(format, &mut bytes).expect("plain values");
+        }
+        let read = Entry::decode(&bytes, format);
+        let is_same = read.as_ref() == Ok(entry) || read == Err(DecodeError::NotMigrated);
+        assert!(is_same, "an entry is another after it was stored");
+    }
 }

@@ -15,9 +15,8 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 const G: &str = "g1";
 
-/// Environment that makes a member act as release 0.1.0, which supports only the first version of
-/// the replicated format.
-const OLDER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "1")];
+/// Environment that makes a member act as release 0.2.0, which supports only format 2.
+const OLDER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "2")];
 
 fn key_file(trio: &Trio, n: usize) -> PathBuf {
     trio.members[n].dir().join("cluster.key")
@@ -228,22 +227,6 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     rollout.switch(1, new)?;
     rollout.switch(2, new)?;
     rollout.trio.doctor_says(2, &["not finalised"])?;
-    let snat = "local_ts = ['10.99.0.1']\nremote_ts = ['10.98.0.0/24']\n\
-                snat.'10.10.2.0/24' = '10.99.0.1'";
-    let file = rollout.trio.lab.dir().join("nat.toml");
-    fs::write(&file, format!("[connections.n.children.x]\n{snat}"))?;
-    let apply = [
-        "config",
-        "apply",
-        "--dry-run",
-        file.to_str().context("path")?,
-    ];
-    says(
-        &rollout.trio,
-        1,
-        &apply,
-        &["failed", "x.snat", "--finalize"],
-    )?;
     // Until then, a member can go back.
     rollout.switch(2, old)?;
     rollout.switch(2, new)?;
@@ -252,9 +235,8 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
         &rollout.trio,
         0,
         &["upgrade"],
-        &["format 2", "nothing is left"],
+        &["format 3", "nothing is left"],
     )?;
-    rollout.trio.members[0].ctl(&apply)?;
     says(&rollout.trio, 0, &["audit"], &["FinalizeUpgrade"])?;
     let (mut trio, losses) = rollout.stop()?;
     trio.lost_nothing(&losses.report)?;

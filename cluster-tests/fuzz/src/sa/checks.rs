@@ -27,12 +27,14 @@ pub(super) fn survives_serialisation(record: &Record) {
     {
         return;
     }
-    let bytes = postcard::to_stdvec(record).expect("plain values");
-    let again: Record = postcard::from_bytes(&bytes).expect("we read what we write");
-    assert!(
-        &again == record,
-        "a record is another after it was serialised"
-    );
+    let put = evergate_state::Command::PutSas {
+        epoch: 1,
+        records: vec![record.clone().into()],
+    };
+    crate::replicated::survives_the_log(&evergate_state::Entry {
+        at: record.created,
+        commands: vec![put],
+    });
 }
 
 /// Checks that the data plane holds exactly the Child SAs of the records.

@@ -18,10 +18,12 @@ pub struct Portal {
     /// The time for which a sign-in is fresh.
     pub sign_in_lifetime: Duration,
     /// The time after that for which devices may still connect, so that the person can sign in.
+    #[serde(default = "Portal::default_sign_in_grace")]
     pub sign_in_grace: Duration,
     /// The number of devices that one person may have.
     pub max_devices: u16,
     /// Whether a new device cannot log in before an administrator has approved it.
+    #[serde(default)]
     pub approve_devices: bool,
     /// The settings of the profiles.
     pub profile: ProfileSettings,
@@ -72,6 +74,7 @@ pub struct OidcProvider {
     /// A claim without which no domain admits a person.
     pub domain_claim: Option<String>,
     /// Whether an e-mail address counts as verified, whatever the provider says.
+    #[serde(default)]
     pub trust_email: bool,
     /// The parameters of the authorisation request that ask for a refresh token, each as
     /// `NAME=VALUE`; `None` for those of OpenID Connect Core 1.0 §11.
@@ -114,4 +117,8 @@ pub struct ConsoleGroups {
 impl Portal {
     /// The default of [`Self::sign_in_grace`].
     pub const SIGN_IN_GRACE: Duration = Duration::from_secs(30 * 86_400);
+
+    fn default_sign_in_grace() -> Duration {
+        Self::SIGN_IN_GRACE
+    }
 }

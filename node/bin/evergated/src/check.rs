@@ -82,6 +82,13 @@ fn judge(config: &Config, path: &str) -> (String, ExitCode) {
         }
     }
     if let Some(member) = &config.member {
+        match crate::stored::judge(config, member) {
+            Ok(said) => lines.extend(said.map(|said| format!("{path}: note: {said}"))),
+            Err(why) => {
+                lines.push(format!("{path}: error: {why}"));
+                return (lines.join("\n"), ExitCode::FAILURE);
+            }
+        }
         let found = check_host(config, member).into_iter();
         lines.extend(found.map(|what| format!("{path}: if {} runs here: {what}", member.name)));
     }

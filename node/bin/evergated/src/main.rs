@@ -12,6 +12,7 @@ mod member;
 mod recovery;
 mod run;
 mod status;
+mod stored;
 
 use clap::Parser;
 use evergate_process::{daemon::DaemonCommand, exit::finish};

@@ -44,8 +44,9 @@ fn special_status(error: &anyhow::Error) -> Option<u8> {
     if error.is::<RestartRequired>() {
         return Some(evergate_fencer::TRY_AGAIN);
     }
-    matches!(error.downcast_ref(), Some(JoinError::FoundedBefore(_)))
-        .then_some(UnusableFile::STATUS)
+    let error: &JoinError = error.downcast_ref()?;
+    let is_final = matches!(error, JoinError::FoundedBefore(_)) || error.needs_other_release();
+    is_final.then_some(UnusableFile::STATUS)
 }
 
 /// Reads the configuration, and checks the files that it names.

@@ -2,8 +2,8 @@
 
 use crate::files::RunDirectory;
 use evergate_proto::admin::{
-    GetStatusRequest, GetStatusResponse, GetUpgradeStatusRequest, ListGatewaysRequest,
-    ListMembersRequest, Member, ServedGateway, WatchGatewaysRequest, admin_client::AdminClient,
+    GetStatusRequest, GetStatusResponse, ListGatewaysRequest, ListMembersRequest, Member,
+    ServedGateway, WatchGatewaysRequest, admin_client::AdminClient,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{sync::watch, time::sleep};
@@ -72,13 +72,6 @@ impl LocalMember {
         let request = within(READ_DEADLINE, ListGatewaysRequest {});
         let response = self.admin().list_gateways(request).await?.into_inner();
         Ok(response.gateways.into_iter().map(|g| g.name).collect())
-    }
-
-    /// The version of the replicated format that the cluster uses.
-    pub(crate) async fn format_version(&self) -> Result<u32, Status> {
-        let request = within(READ_DEADLINE, GetUpgradeStatusRequest {});
-        let response = self.admin().get_upgrade_status(request).await?;
-        Ok(response.into_inner().format_version)
     }
 
     /// Asks whether the member serves a gateway in this epoch right now.

@@ -5,7 +5,7 @@ use evergate_catalog::log;
 use evergate_gateway::clock;
 use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::BackupChunk;
-use evergate_state::{Command, FormatVersion, State};
+use evergate_state::{Command, State};
 use evergate_store::Backup;
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
@@ -70,12 +70,9 @@ pub(super) async fn take(
     Ok(futures::stream::iter(parts).boxed())
 }
 
-/// Notes that a backup was stored. The first format version has no place for that.
+/// Notes that a backup was stored.
 pub(super) async fn confirm(node: &MemberContext) -> Result<(), AdminError> {
-    match node.replica.read(State::format_version) >= FormatVersion::SECOND {
-        true => evergate_api::commit(node, Command::NoteBackup(clock::calendar())).await,
-        false => Ok(()),
-    }
+    evergate_api::commit(node, Command::NoteBackup(clock::calendar())).await
 }
 
 /// The age of the last backup.

@@ -254,7 +254,7 @@ struct Listing {
     left: usize,
     /// Members whose counters are not waited for again.
     silent: BTreeSet<String>,
-    /// Likewise for observations, which an earlier release does not have.
+    /// Likewise for observations.
     unobserved: BTreeSet<String>,
 }
 

@@ -7,10 +7,6 @@ use evergate_member::cluster::MemberContext;
 use evergate_proto::admin::{MemberRelease, Severity, UpgradeStatus};
 use evergate_state::{Command, FormatVersion, State};
 use std::collections::BTreeMap;
-use tokio::time::{sleep, timeout};
-
-/// Time for the leader to list the keys of the members, once the format has a place for them.
-const KEYS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The members' releases and the cluster's format.
 pub(crate) struct Upgrade {
@@ -138,19 +134,6 @@ pub(crate) async fn finalize(node: &MemberContext) -> Result<UpgradeStatus, Admi
     // Apply checks again, because a member may have gone back since it answered.
     commit(node, Command::RaiseFormatVersion(version)).await?;
     upgrade.format_version = version;
-    // Each member has named its key to the leader in its greetings, and all can read keys now.
-    let cluster = node.replica.cluster();
-    let is_listed = || cluster.members().iter().all(|m| !m.keys.is_empty());
-    let listed = async {
-        while cluster.has_interconnect() && !is_listed() {
-            sleep(KEYS_TIMEOUT / 100).await;
-        }
-    };
-    timeout(KEYS_TIMEOUT, listed).await.map_err(|_| {
-        AdminError::TimedOut(
-            "the format is raised, but not all members' keys are listed yet; still trying".into(),
-        )
-    })?;
     Ok(upgrade.status())
 }
 
@@ -158,7 +141,7 @@ pub(crate) async fn finalize(node: &MemberContext) -> Result<UpgradeStatus, Admi
 mod tests {
     use super::*;
 
-    /// The members m1, m2 and m3 in a cluster with the first format.
+    /// The members m1, m2 and m3 in a cluster with format 2.
     fn upgrade(releases: [Option<(&str, u16)>; 3]) -> Upgrade {
         let release = |(number, format): (&str, u16)| Release {
             number: number.to_owned(),
@@ -166,17 +149,17 @@ mod tests {
         };
         let names = ["m1", "m2", "m3"].map(str::to_owned).into_iter();
         Upgrade {
-            format_version: FormatVersion::FIRST,
+            format_version: FormatVersion::SECOND,
             releases: names.zip(releases.map(|r| r.map(release))).collect(),
         }
     }
 
     #[test]
     fn the_next_step_names_the_members_that_it_concerns() {
-        let old = Some(("0.1.9", 1));
-        let patch = Some(("0.1.10", 1));
-        let candidate = Some(("0.2.0-rc.1", 2));
-        let new = Some(("0.2.0", 2));
+        let old = Some(("0.2.9", 2));
+        let patch = Some(("0.2.10", 2));
+        let candidate = Some(("0.3.0-rc.1", 3));
+        let new = Some(("0.3.0", 3));
         for (releases, step, is_finding) in [
             ([old, new, old], "upgrade m1, m3,", true),
             ([patch, old, patch], "upgrade m2,", true),

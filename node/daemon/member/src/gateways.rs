@@ -12,7 +12,6 @@ use evergate_gateway::{
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
-use evergate_state::FormatVersion;
 use evergate_sync::RwLock;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
@@ -162,12 +161,10 @@ impl Gateways {
         None
     }
 
-    /// Passes an event to the owner of a gateway that is served elsewhere. Release 0.1.0 would not
-    /// understand it.
+    /// Passes an event to the owner of a gateway that is served elsewhere.
     pub(crate) fn relay_event(&self, gateway: GatewayId, event: PlaneEvent) {
         if self.parts.policy.load().gateway(gateway).is_some()
             && self.relays.stage(gateway) == Stage::Elsewhere
-            && self.parts.log.read(|s| s.format_version()) >= FormatVersion::SECOND
         {
             let event = HeldPacket::Event(Box::new(event));
             self.relays.queue(gateway).offer(event);

@@ -4,7 +4,7 @@
 use crate::cluster::MemberContext;
 use evergate_api::AdminError;
 use evergate_catalog::log;
-use evergate_cluster::{MAX_ENTRY, ProposeError, Replica};
+use evergate_cluster::{ProposeError, Replica};
 use evergate_config::{
     PresentTables, ProfileConflict,
     changes::{self, TableChange},
@@ -13,9 +13,8 @@ use evergate_config::{
 use evergate_gateway::clock::SystemEntropy;
 use evergate_ike::{env::Entropy, policy::Policy};
 use evergate_state::{
-    Command, FormatVersion, MemberCapabilities, Outcome, PolicyProposal, Refusal, State,
+    Command, MemberCapabilities, NotYet, Outcome, PolicyProposal, Refusal, State,
 };
-use postcard::ser_flavors::Size;
 use std::{sync::Arc, time::Duration};
 
 /// Refuses a policy in which a child's interface is missing, which a file with only `[interfaces]`
@@ -41,30 +40,6 @@ pub(crate) fn check_algorithms(policy: &Policy) -> Result<(), ApplyError> {
     let conflicts = profile_conflicts(policy, policy.algorithms);
     let first = conflicts.into_iter().next();
     first.map_or(Ok(()), |conflict| Err(conflict.into()))
-}
-
-/// Refuses a policy with a setting that members of an earlier release could not read, or with a
-/// size that they could not replicate.
-pub(crate) fn check_format(policy: &Policy, in_use: FormatVersion) -> Result<(), ApplyError> {
-    if in_use == FormatVersion::LATEST {
-        return Ok(());
-    }
-    if let Some((needed, setting)) = FormatVersion::needed_by(policy)
-        && needed > in_use
-    {
-        return Err(ApplyError::NotYet { setting, needed });
-    }
-    let whole = Command::SetPolicy {
-        expected: 0,
-        policy: Arc::new(policy.clone()),
-        author: String::new(),
-    };
-    match postcard::serialize_with_flavor(&whole, Size::default()) {
-        Ok(bytes) if bytes > MAX_ENTRY && in_use == FormatVersion::FIRST => {
-            Err(ApplyError::TooLargeYet(bytes))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Refuses a shared gateway while a member's data plane cannot relay.
@@ -131,15 +106,8 @@ pub enum ApplyError {
     #[error("{0}; nothing was changed")]
     Algorithms(#[from] ProfileConflict),
     /// The policy has a setting of a format version that the cluster does not use yet.
-    #[error(
-        "{setting} needs {needed} of the replicated format; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
-    )]
-    NotYet {
-        /// The setting, as a file spells it.
-        setting: String,
-        /// The version that introduced the setting.
-        needed: FormatVersion,
-    },
+    #[error(transparent)]
+    NotYet(#[from] NotYet),
     /// The policy has a shared gateway, and a member cannot relay.
     #[error(
         "gateway {gateway:?} is shared, and the data plane of member {member} cannot relay ESP or protected packets; nothing was changed, give that member the data plane userspace first"
@@ -150,12 +118,6 @@ pub enum ApplyError {
         /// The name of the member.
         member: String,
     },
-    /// The whole policy, of so many bytes, exceeds a log entry, and the cluster still has the
-    /// format in which a change cannot be split.
-    #[error(
-        "the policy has {0} bytes, more than version 1 of the replicated format can hold; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
-    )]
-    TooLargeYet(usize),
     /// A part of the policy that cannot be split, of so many bytes, exceeds a log entry.
     #[error(
         "one connection, or all tables but [connections], [secrets] and [users] together, have {0} bytes, more than a log entry can hold; nothing was changed"
@@ -198,7 +160,7 @@ pub async fn apply(
     if let Some(name) = exposure.and_then(|known| known.revived(&before, &policy)) {
         return Err(ApplyError::Exposed(name.to_owned()));
     }
-    check_format(&policy, replica.read(State::format_version))?;
+    replica.read(|state| state.check_format_of(&policy))?;
     replica.read(|state| check_sharing(&policy, state))?;
     if terms.dry_run || changes.is_empty() {
         return Ok(Applied { version, changes });
@@ -233,8 +195,7 @@ pub(crate) async fn stage(
     replica: &Replica,
     proposal: PolicyProposal,
 ) -> Result<Command, ApplyError> {
-    let format = replica.read(State::format_version);
-    let mut commands = proposal.commands(format, SystemEntropy.next_u64());
+    let mut commands = proposal.commands(SystemEntropy.next_u64());
     let last = commands.pop().expect("a change has a command");
     for command in commands {
         propose(replica, vec![command]).await?;
@@ -247,10 +208,8 @@ pub(crate) async fn propose(replica: &Replica, commands: Vec<Command>) -> Result
     match replica.propose(commands).await.as_deref() {
         Ok([Outcome::Refused(refusal), ..]) => Err(refusal.clone().into()),
         Ok(_) => Ok(()),
-        Err(&ProposeError::TooBig(bytes)) => match replica.read(State::format_version) {
-            FormatVersion::FIRST => Err(ApplyError::TooLargeYet(bytes)),
-            _ => Err(ApplyError::TooLarge(bytes)),
-        },
+        Err(&ProposeError::TooBig(bytes)) => Err(ApplyError::TooLarge(bytes)),
+        Err(ProposeError::NotYet(why)) => Err(why.clone().into()),
         Err(error) => Err(ApplyError::Log(error.to_string())),
     }
 }
@@ -267,9 +226,8 @@ impl From<ApplyError> for AdminError {
             | ApplyError::Algorithms(_)
             | ApplyError::Exposed(_)
             | ApplyError::NoRelay { .. }
-            | ApplyError::TooLargeYet(_)
             | ApplyError::TooLarge(_)
-            | ApplyError::NotYet { .. } => Self::Refused(error.to_string()),
+            | ApplyError::NotYet(_) => Self::Refused(error.to_string()),
             ApplyError::Log(failed) => Self::Unavailable(failed),
         }
     }
@@ -279,48 +237,7 @@ impl From<ApplyError> for AdminError {
 mod tests {
     use super::*;
     use evergate_config::parse;
-    use evergate_ike::policy::SharedSecret;
     use std::path::Path;
-
-    #[test]
-    fn a_new_setting_waits_for_its_format_and_is_not_encoded_unless_it_is_used() {
-        let plain = "[secrets.s]\nsecret = 'k'\n[connections.c.children.x]\n\
-                     local_ts = ['10.9.0.1']\nremote_ts = ['10.1.0.0/24']\n";
-        let policy = parse(plain, Path::new(".")).unwrap().policy;
-        assert!(check_format(&policy, FormatVersion::FIRST).is_ok());
-        assert!(!serde_json::to_string(&policy).unwrap().contains("snat"));
-        let text = format!("{plain}snat.'10.2.0.0/24' = '10.9.0.1'");
-        let policy = parse(&text, Path::new(".")).unwrap().policy;
-        let said = check_format(&policy, FormatVersion::FIRST)
-            .unwrap_err()
-            .to_string();
-        assert!(
-            said.starts_with("connections.c.children.x.snat needs version 2"),
-            "{said}"
-        );
-        assert!(check_format(&policy, FormatVersion::SECOND).is_ok());
-        let command = Command::SetPolicy {
-            expected: 0,
-            policy: Arc::new(policy),
-            author: String::new(),
-        };
-        assert_eq!(command.format_version(), FormatVersion::SECOND);
-    }
-
-    #[test]
-    fn a_large_policy_waits_for_the_second_format() {
-        let text = format!("[secrets.s]\nsecret = '{}'", "k".repeat(1000));
-        let mut policy = parse(&text, Path::new(".")).unwrap().policy;
-        let secret = policy.secrets[0].clone();
-        let named = |n: usize| SharedSecret {
-            name: n.to_string(),
-            ..secret.clone()
-        };
-        policy.secrets = (0..MAX_ENTRY / 1000).map(named).collect();
-        let refused = check_format(&policy, FormatVersion::FIRST);
-        assert!(matches!(refused, Err(ApplyError::TooLargeYet(_))));
-        assert!(check_format(&policy, FormatVersion::SECOND).is_ok());
-    }
 
     #[test]
     fn a_shared_gateway_needs_members_that_relay() {

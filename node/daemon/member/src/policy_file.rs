@@ -5,9 +5,7 @@
 //! the policy last did. Each version that comes from a file is in the audit log.
 
 use crate::{
-    policy::{
-        ApplyError, check_algorithms, check_format, check_interfaces, check_sharing, propose, stage,
-    },
+    policy::{ApplyError, check_algorithms, check_interfaces, check_sharing, propose, stage},
     running::RunningMember,
 };
 use anyhow::{Context, ensure};
@@ -44,8 +42,8 @@ struct SeenFile {
     /// SHA-256 of the file's policy. The digest covers secrets, so only the owner may read it.
     digest: Vec<u8>,
     tables: PresentTables,
-    #[serde(default)]
-    stamps: FileStamps,
+    /// `None` in the note of a release before 0.2.0.
+    stamps: Option<FileStamps>,
 }
 
 impl SeenFile {
@@ -54,7 +52,7 @@ impl SeenFile {
         Ok(Self {
             digest: digest::digest(&digest::SHA256, &text).as_ref().to_vec(),
             tables: config.present_tables.clone(),
-            stamps: config.stamps.clone(),
+            stamps: Some(config.stamps.clone()),
         })
     }
 
@@ -67,14 +65,22 @@ impl SeenFile {
 pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
     SeenFile::read(&member.state_dir).is_some_and(|seen| {
         let differs = |now: SeenFile| now.digest != seen.digest || now.tables != seen.tables;
-        SeenFile::of(config).is_ok_and(differs)
+        // The digest in a note without stamps may differ even for the same file. To apply the file
+        // for that reason would undo what the API has changed since.
+        seen.stamps.is_some() && SeenFile::of(config).is_ok_and(differs)
     })
+}
+
+/// Whether the last release to [note] the file was one before 0.2.0.
+pub fn predates_stamps(member: &MemberTable) -> bool {
+    SeenFile::read(&member.state_dir).is_some_and(|seen| seen.stamps.is_none())
 }
 
 /// Whether a file was [noted](note), and neither it nor a file that it names has been touched
 /// since. None of these files is read.
 pub fn is_noted_as_it_is(file: &Path, state_dir: &Path) -> bool {
-    SeenFile::read(state_dir).is_some_and(|seen| seen.stamps.are_current(file))
+    let stamps = SeenFile::read(state_dir).and_then(|seen| seen.stamps);
+    stamps.is_some_and(|stamps| stamps.are_current(file))
 }
 
 /// Whether a file was [noted](note), as it is when a member first starts with its state.
@@ -121,7 +127,7 @@ pub(crate) async fn at_start(
     config: &Config,
     member: &MemberTable,
 ) -> anyhow::Result<()> {
-    let is_new = SeenFile::read(&member.state_dir).is_none();
+    let is_new = SeenFile::read(&member.state_dir).is_none_or(|seen| seen.stamps.is_none());
     let has_changed = has_changed(config, member);
     let follows = config.cluster.is_none() && has_changed;
     loop {
@@ -140,8 +146,7 @@ pub(crate) async fn at_start(
             // The member must run for an operator to finalise its upgrade.
             Err(
                 error @ (ApplyError::NoInterface { .. }
-                | ApplyError::NotYet { .. }
-                | ApplyError::TooLargeYet(_)
+                | ApplyError::NotYet(_)
                 | ApplyError::NoRelay { .. }),
             ) => {
                 log!(PolicyKept, version, "the file is not applied: {error}");
@@ -276,7 +281,6 @@ async fn replace(
 ) -> Result<String, ApplyError> {
     check_interfaces(&policy)?;
     check_algorithms(&policy)?;
-    check_format(&policy, replica.read(State::format_version))?;
     replica.read(|state| check_sharing(&policy, state))?;
     let present = replica.read(|state| Arc::clone(state.policy()));
     let mut changes = changes::describe(&changes::between(&present, &policy));

@@ -170,6 +170,12 @@ impl RecoveryContext {
 
     fn start_generation(&self, stored: OfflineStore, seed: &NewGeneration) -> anyhow::Result<()> {
         self.outwait_leases(&seed.state);
+        if stored.needs_migration() {
+            let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+            runtime.block_on(stored.migrate(seed.generation, &seed.member))?;
+            self.storage.open()?;
+            return say("Start this member, and then the others, which rejoin by themselves\n");
+        }
         stored.start_generation(seed)?;
         let number = seed.generation.number;
         let name = &seed.member.name;
@@ -222,7 +228,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     let others = members.iter().map(|(node, _)| node.clone());
     let others: Vec<RaftNode> = others.filter(|node| node.name != *name).collect();
     ensure!(
-        !others.is_empty() || stored.superseded().is_some(),
+        !others.is_empty() || stored.superseded().is_some() || stored.needs_migration(),
         "{name} is the only member: it has a quorum by itself, so there is nothing to recover"
     );
     let next = following(
@@ -237,6 +243,9 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     };
     say(&describe_old(&stored, name))?;
     say(&describe_new(&seed))?;
+    if stored.needs_migration() {
+        say(MIGRATION)?;
+    }
     context.check_gone(others, &seed.state)?;
     context.check_host()?;
     if !the_others_are_gone {
@@ -300,6 +309,9 @@ pub fn rehearse(config: Config, backup: &Path) -> anyhow::Result<()> {
 
 const ALTERNATIVES: &str = "While more than half of the voters run, replace a lost host with \
     `evergate join`, and try a backup with `evergate restore --rehearse`";
+
+const MIGRATION: &str = "the state is from a release before 0.2.0, and will be migrated: tokens, \
+    sign-ins and the other members are kept too\n";
 
 const NOT_DONE: &str = "Nothing was changed. Virtual gateway addresses would be used twice if a \
      member of the former generation were still running, unreachable from here. If you are \

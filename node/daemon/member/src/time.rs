@@ -142,7 +142,7 @@ fn compare_calendars(state: &State, clock: &ClusterClock) -> Option<Duration> {
         .calendar_time(clock.now())
         .0
         .abs_diff(clock.calendar().0);
-    if difference > CALENDAR_TOLERANCE_MS && state.keeps_records() {
+    if difference > CALENDAR_TOLERANCE_MS {
         return Some(Duration::from_millis(difference));
     }
     clock.note_calendar_agrees();

@@ -32,7 +32,7 @@ evergate_catalog::limits! {
 /// Lifetime of an invitation, unless the request names one.
 const INVITATION_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 
-/// The portal's settings. A policy has them only from format version 2 on.
+/// The portal's settings.
 pub(crate) fn portal_settings(node: &MemberHandle) -> Result<Portal, AdminError> {
     let none = "the cluster has no portal: an administrator runs `evergate ctl portal enable`";
     let portal = node.replica.read(|s| s.policy().access.portal.clone());

@@ -1,6 +1,5 @@
 //! Lists who has held virtual addresses.
 
-use crate::users::require_records;
 use evergate_api::{AdminError, walk};
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::local_user;
@@ -34,7 +33,6 @@ pub async fn list(
     node: &MemberHandle,
     request: ListAddressHistoryRequest,
 ) -> Result<impl Stream<Item = AddressHolding> + Send + use<>, AdminError> {
-    require_records(node, "the history of addresses")?;
     let address = request.address.map(|text| text.parse::<IpAddr>());
     let malformed = |_| AdminError::field("address", "expected an IP address");
     let wanted = Wanted {

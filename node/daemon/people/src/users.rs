@@ -10,7 +10,7 @@ use evergate_proto::admin::{
     self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
     UpdateUserRequest,
 };
-use evergate_state::{Bar, Command, FormatVersion, PolicyProposal, RecordCommand, State};
+use evergate_state::{Bar, Command, PolicyProposal, RecordCommand, State};
 use futures::{Stream, StreamExt, future::ready, stream};
 use std::{net::IpAddr, pin::pin, sync::Arc};
 use zeroize::Zeroizing;
@@ -148,7 +148,7 @@ async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::Use
         confirm_within: None,
     };
     // One user fits into one part, which needs no number to tell it from others.
-    for command in proposal.commands(node.replica.read(State::format_version), 0) {
+    for command in proposal.commands(0) {
         commit(node, command).await?;
     }
     Ok(changed(node, name, &user, false))
@@ -306,23 +306,12 @@ async fn set_expiry(
     at_ms: u64,
     entry: Option<(Option<User>, User)>,
 ) -> Result<(), AdminError> {
-    require_records(node, "the expiry of users")?;
     let change = RecordCommand::SetExpiry {
         name: name.to_owned(),
         at: (at_ms != 0).then_some(UnixMillis(at_ms)),
         entry,
     };
     commit(node, Command::ChangeRecords(Box::new(change))).await
-}
-
-/// Refuses a request for records that the cluster's format has no place for.
-pub(crate) fn require_records(node: &MemberHandle, what: &str) -> Result<(), AdminError> {
-    match node.replica.read(State::format_version) >= FormatVersion::SECOND {
-        true => Ok(()),
-        false => Err(AdminError::Refused(format!(
-            "{what} needs format version 2: upgrade all members, and run `ctl upgrade --finalize`"
-        ))),
-    }
 }
 
 pub(crate) fn name(text: &str) -> Result<String, AdminError> {

@@ -16,6 +16,7 @@ pub struct Peer {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "PeerStage")]
 enum Stage {
     /// No method has begun.
     #[default]

@@ -22,6 +22,7 @@ pub struct Server {
 /// The stage of the conversation, named after the last message sent. `others` are the methods that
 /// the peer may still ask for by a Nak.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "ServerStage")]
 enum Stage {
     Identity,
     Challenge {

@@ -6,11 +6,14 @@ use crate::{
     failure::FailureSignal,
     queue::{ProposalQueue, ProposeError, QueuedProposal},
 };
-use evergate_state::{Command, FormatVersion, Outcome, State, Topic};
+use evergate_state::{Command, FormatVersion, Migration, Outcome, State, Topic};
 use evergate_store::{Histogram, KeyRing, keys_in_use::KeysInUse};
 use evergate_sync::RwLock;
 use std::{
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -30,6 +33,9 @@ pub(crate) struct ReplicaContext {
     pub(crate) piece_times: Histogram,
     /// The highest supported version of the replicated format.
     pub(crate) format_version: FormatVersion,
+    has_latest_format: AtomicBool,
+    /// Set while an offline store is read that needs it.
+    pub(crate) migration: Option<Migration>,
     pub(crate) apply: ApplyEntry,
     pub(crate) ring: KeyRing,
     pub(crate) keys_in_use: KeysInUse,
@@ -55,6 +61,8 @@ impl ReplicaContext {
             latencies: Histogram::default(),
             piece_times: Histogram::default(),
             format_version: config.format_version,
+            has_latest_format: AtomicBool::new(false),
+            migration: None,
             apply: Arc::clone(&config.apply),
             ring: config.keys.clone(),
             keys_in_use: KeysInUse::default(),
@@ -69,14 +77,14 @@ impl ReplicaContext {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        self.check_format_version(&commands)?;
+        let format = self.format_for(&commands)?;
         let began = Instant::now();
         let permit = Arc::clone(&self.eager)
             .acquire_owned()
             .await
             .map_err(|_| ProposeError::Closed)?;
         let (answer, outcome) = oneshot::channel();
-        let proposal = QueuedProposal::new(commands, Some(answer), permit)?;
+        let proposal = QueuedProposal::new(commands, format, Some(answer), permit)?;
         self.queue.push(proposal, self.tick)?;
         // Every proposal gets a response. Should that change, treating the outcome as unknown is
         // safe.
@@ -87,16 +95,22 @@ impl ReplicaContext {
         outcome.unwrap_or_else(|_| Err(ProposeError::Failed("the member ended".into())))
     }
 
-    /// Rejects commands newer than the active format version, which older members could not read.
-    pub(crate) fn check_format_version(&self, commands: &[Command]) -> Result<(), ProposeError> {
-        let needed = commands.iter().map(Command::format_version).max();
-        let needed = needed.filter(|version| *version > FormatVersion::FIRST);
-        match needed {
-            Some(version) if version > self.read(State::format_version) => {
-                Err(ProposeError::NotYet(version))
-            }
-            _ => Ok(()),
+    /// The format in which to encode commands. Refuses those that the cluster's format lacks,
+    /// which members of the previous release could not read.
+    pub(crate) fn format_for(&self, commands: &[Command]) -> Result<FormatVersion, ProposeError> {
+        // The format never drops, so a proposer need not wait for the state once it is the latest.
+        if self.has_latest_format.load(Ordering::Relaxed) {
+            return Ok(FormatVersion::LATEST);
         }
+        let format = self.read(|state| {
+            state
+                .check_format(commands)
+                .map(|()| state.format_version())
+        })?;
+        if format >= FormatVersion::LATEST {
+            self.has_latest_format.store(true, Ordering::Relaxed);
+        }
+        Ok(format)
     }
 
     /// See [`Replica::follow`].

@@ -69,6 +69,10 @@ evergate_catalog::events! {
     /// The member could not record on its disk that a newer generation of the cluster exists.
     /// Remedy: Do not start this member again with its present `state_dir`.
     WARN SupersededUnrecorded = "superseded-unrecorded",
+    /// The state of a release before 0.2.0 was migrated, here or by another member. Its SAs have
+    /// ended. The former files are in `before-migration` in `state_dir`; delete them once the
+    /// cluster works and has a new backup.
+    INFO StateMigrated = "state-migrated",
     /// An upgrade was finalised, so this version of the replicated format is now in use. Earlier
     /// releases can no longer read the log.
     INFO FormatRaised = "format-raised",

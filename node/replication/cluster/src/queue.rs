@@ -4,7 +4,7 @@ use crate::{
     group_commit::{CommitPacer, may_wait},
     plaintext::Plaintext,
 };
-use evergate_state::{Command, FormatVersion, Outcome};
+use evergate_state::{Command, FormatVersion, NotYet, Outcome};
 use evergate_sync::{Condvar, Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
@@ -15,8 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 evergate_catalog::limits! {
     /// Bytes of commands in a log entry. An entry must not delay the entries behind it, and a
-    /// proposal must fit into one. Until an upgrade from 0.1.0 is finalised, the whole policy is
-    /// one proposal, with room for about 1,600 sites that each have a connection and a key.
+    /// proposal must fit into one.
     pub const MAX_ENTRY: usize = 4 << 20;
 }
 
@@ -41,8 +40,8 @@ pub enum ProposeError {
     #[error("the proposal was committed, but its outcome is not known here")]
     OutcomeUnknown,
     /// The cluster does not use the proposal's format version yet.
-    #[error("this needs {0} of the replicated format: see `evergate ctl upgrade`")]
-    NotYet(FormatVersion),
+    #[error(transparent)]
+    NotYet(#[from] NotYet),
     /// The proposal cannot be encoded.
     #[error("the proposal cannot be encoded")]
     Unencodable,
@@ -66,15 +65,15 @@ pub(crate) struct QueuedProposal {
 impl QueuedProposal {
     pub(crate) fn new(
         commands: Vec<Command>,
+        format: FormatVersion,
         answer: Option<OutcomeSender>,
         permit: OwnedSemaphorePermit,
     ) -> Result<Self, ProposeError> {
-        let encoded = commands
-            .iter()
-            .try_fold(Vec::with_capacity(1024), |out, command| {
-                postcard::to_extend(command, out)
-            });
-        let encoded = Plaintext(encoded.map_err(|_| ProposeError::Unencodable)?);
+        let mut encoded = Plaintext(Vec::with_capacity(1024));
+        for command in &commands {
+            let written = command.encode(format, &mut encoded.0);
+            written.map_err(|_| ProposeError::Unencodable)?;
+        }
         if encoded.0.len() > MAX_ENTRY {
             return Err(ProposeError::TooBig(encoded.0.len()));
         }

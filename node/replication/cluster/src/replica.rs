@@ -108,12 +108,12 @@ impl Replica {
         if commands.is_empty() {
             return Ok(());
         }
-        self.0.shared.check_format_version(&commands)?;
+        let format = self.0.shared.format_for(&commands)?;
         let permit = Arc::clone(&self.0.lazy)
             .try_acquire_owned()
             .map_err(|_| ProposeError::Busy)?;
         self.0.shared.queue.push(
-            QueuedProposal::new(commands, None, permit)?,
+            QueuedProposal::new(commands, format, None, permit)?,
             self.0.shared.tick,
         )
     }

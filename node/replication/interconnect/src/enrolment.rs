@@ -220,7 +220,6 @@ pub(crate) fn digest_of(bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-/// Release 0.1.0 has pinned the CA, and used the first two bytes.
 fn checksum(bytes: &[u8]) -> [u8; 2] {
     let [_, _, first, second, ..] = digest_of(bytes);
     [first, second]

@@ -278,7 +278,6 @@ impl TlsCredentials {
             .map(Vec::from)
             .into();
         client.alpn_protocols = vec![b"h2".to_vec()];
-        // A member of an earlier release may know only the second protocol.
         let preferring = |protocol: &[u8]| {
             let mut client = client.clone();
             client.alpn_protocols.insert(0, protocol.to_vec());

@@ -19,8 +19,8 @@ pub struct RaftNode {
     /// The `host:port` at which other members reach the node, or one for each of its
     /// [`paths`](crate::paths).
     pub address: String,
-    /// The member's key, or two while it changes its key. There is none before format version 2,
-    /// and in the first seconds of a cluster: the certificate alone counts then.
+    /// The member's key, or two while it changes its key. There is none in the first seconds of a
+    /// cluster, and until a member has rejoined after a migration: the certificate alone counts then.
     pub keys: Vec<MemberKey>,
 }
 

@@ -60,7 +60,7 @@ pub(crate) struct AddressHistory {
     ended: BTreeSet<Ended>,
     ended_by_user: BTreeMap<String, BTreeSet<Ended>>,
     /// No holding is missing from this time on.
-    complete_since: UnixMillis,
+    pub(crate) complete_since: UnixMillis,
 }
 
 impl AddressHistory {
@@ -185,7 +185,7 @@ impl State {
     /// The addresses whose holder may change when this record is written.
     pub(crate) fn addresses_changed_by(&self, record: &Record) -> Vec<IpAddr> {
         let before = self.sa(record.id).map_or(&[][..], |old| old.peer_vips());
-        match self.keeps_records() && before != record.peer_vips() {
+        match before != record.peer_vips() {
             true => [before, record.peer_vips()].concat(),
             false => Vec::new(),
         }
@@ -193,9 +193,6 @@ impl State {
 
     /// Brings the history up to date for these addresses.
     pub(crate) fn note_holders(&mut self, addresses: &[IpAddr]) {
-        if !self.keeps_records() {
-            return;
-        }
         let now = self.calendar_time(self.clock());
         for &address in addresses {
             let peer = self
@@ -203,13 +200,6 @@ impl State {
                 .map(|(holder, _, from)| (holder, from));
             self.body.people.records.history.set(address, peer, now);
         }
-    }
-
-    /// Begins the history of a cluster whose format had no place for it.
-    pub(crate) fn begin_address_history(&mut self) {
-        self.body.people.records.history.complete_since = self.clock();
-        let held = Vec::from_iter(self.leases().map(|(address, _)| address));
-        self.note_holders(&held);
     }
 }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 /// The milliseconds by which the calendar is and was ahead of the cluster's clock.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Calendar {
     pub(crate) offset: i64,
     /// Oldest first.
@@ -29,6 +30,14 @@ struct Period {
 }
 
 impl Calendar {
+    /// A calendar that has always had this offset.
+    pub(crate) fn at(offset: i64) -> Self {
+        Self {
+            offset,
+            ..Self::default()
+        }
+    }
+
     /// Returns the previous offset.
     fn correct(&mut self, offset: i64, since: UnixMillis) -> i64 {
         let before = std::mem::replace(&mut self.offset, offset);

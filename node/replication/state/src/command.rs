@@ -442,9 +442,9 @@ pub enum Command {
     /// Makes the ACME certificate of this name due now, also after failed orders.
     RenewCertificate(String),
     /// Moves established IKE SAs to a sibling of their gateway: all of them, or none. Opens the
-    /// next disjoint reservation for each of their Child SAs. Needs format version 2.
+    /// next disjoint reservation for each of their Child SAs.
     MoveSas(Box<crate::SaMove>),
-    /// Changes the sessions and sign-in codes of the console. Needs format version 2.
+    /// Changes the sessions and sign-in codes of the console.
     ChangeConsole(Box<crate::ConsoleSessionCommand>),
     /// Changes the account of the user of this name.
     ChangePeople(String, Box<crate::PeopleCommand>),

@@ -3,7 +3,6 @@
 //! gateways.
 
 use crate::{
-    FormatVersion,
     apply::RecordBatch,
     index::{digest, found},
     state::State,
@@ -118,8 +117,7 @@ impl State {
         others.truncate((others.len() + 1).saturating_sub(limit));
         let how = |r: &Record| match is_successor(r, new) {
             true => Displaced::DeleteLater,
-            false if self.format_version() >= FormatVersion::SECOND => Displaced::Evicted,
-            false => Displaced::DeleteNow,
+            false => Displaced::Evicted,
         };
         others.iter().map(|r| (r.id, how(r))).collect()
     }

@@ -1,9 +1,8 @@
 //! Encoding of the policy and of its patches in the log and in snapshots: an embedded document with
 //! named fields (CBOR, RFC 8949).
 //!
-//! Other replicated data is encoded by position. The policy grows with every feature. Omitted
-//! fields take their defaults, so old and new versions read a document alike as long as it uses no
-//! new features.
+//! The policy has had named fields in every format. Omitted fields take their defaults, so old and
+//! new versions read a document alike as long as it uses no new features.
 
 use crate::patch::Step;
 use evergate_ike::policy::Policy;

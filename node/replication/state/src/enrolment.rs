@@ -93,7 +93,7 @@ impl Default for MemberPlacement {
 /// The replicated enrolment data.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Enrolments {
-    pending: BTreeMap<String, Enrolment>,
+    pub(crate) pending: BTreeMap<String, Enrolment>,
     /// Nodes that were removed, with the names of their members, the latest last.
     dismissed: Vec<(u64, String)>,
     placements: BTreeMap<String, MemberPlacement>,

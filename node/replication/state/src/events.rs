@@ -22,7 +22,7 @@ const USUAL_LEN: usize = 256;
 
 macro_rules! event_kinds {
     ($($(#[$doc:meta])* $kind:ident = $label:literal,)*) => {
-        /// The kind of an event. Encoded by position: new kinds go to the end.
+        /// The kind of an event. Its command is encoded by position: new kinds go to the end.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum EventKind {
             $($(#[$doc])* $kind,)*

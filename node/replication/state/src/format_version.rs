@@ -10,30 +10,29 @@
 //!
 //! # How to change the format
 //!
-//! Increment [`FormatVersion::LATEST`], and tie every addition to the new version. The
-//! compiler asks for the version of each new command (in `commands`), and of each new field or
-//! value of the policy (in `policy`):
-//! - a command is a new variant at the end of [`Command`](crate::Command), and
-//!   [`Command::format_version`](crate::Command::format_version) returns the version that
-//!   introduced it;
-//! - a state field goes into a struct for that version, which follows the earlier versions' data in
-//!   the snapshot and is written from that version on;
-//! - a policy field has `#[serde(default, skip_serializing_if = …)]`, because the policy names its
-//!   fields (see the module `document`);
-//! - any other change must keep the old form beside the new one, and be able to write both. That
-//!   includes what apply does with an existing command.
+//! Increment [`FormatVersion::LATEST`] once after a release, and tie every addition to the new
+//! version. The compiler asks for the version of each new command (in `commands`), and of each new
+//! field or value of the policy (in `policy`). [`State::check_format`] is then the only gate: no
+//! feature asks for the format itself.
+//! - A command is a new variant at the end of [`Command`], and [`Command::format_version`] returns
+//!   the version that introduced it.
+//! - A field of the state or of a command has `#[serde(default)]`, and only a command of the new
+//!   version gives it another value. A new part of the state is listed in the module `snapshot`.
+//! - A policy field has `#[serde(default, skip_serializing_if = …)]`.
+//! - Until the format is raised, apply does with an existing command what it has done before.
 //!
-//! `cluster-tests/frozen` has the entries, snapshots and state directories of each release.
+//! The module `migration` has the layouts of earlier formats. `cluster-tests/frozen` has the
+//! entries, snapshots and state directories of each release.
 
 mod commands;
 mod policy;
 
 use crate::{
-    command::{Outcome, Refusal},
+    command::{Command, Outcome, Refusal},
     state::State,
 };
 use evergate_ike::policy::Policy;
-use policy::Versioned;
+use policy::{Need, Versioned};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -42,25 +41,19 @@ use std::fmt;
 pub struct FormatVersion(pub u16);
 
 impl FormatVersion {
-    /// The first version, and the oldest that can be read.
-    pub const FIRST: Self = Self(1);
-    /// The version that adds the first policy settings after release 0.1.0.
+    /// What a process counts as supporting until it has announced its version.
+    pub(crate) const UNANNOUNCED: Self = Self(1);
+    /// The version of release 0.2.0, and the oldest in which a cluster can run.
     pub const SECOND: Self = Self(2);
     /// The version of release 0.3.0.
     pub const THIRD: Self = Self(3);
     /// The latest version that this program understands.
     pub const LATEST: Self = Self::THIRD;
-
-    /// The version that a policy needs and a setting that needs it, unless the first version will
-    /// do.
-    pub fn needed_by(policy: &Policy) -> Option<(Self, String)> {
-        policy.needs()
-    }
 }
 
 impl Default for FormatVersion {
     fn default() -> Self {
-        Self::FIRST
+        Self::SECOND
     }
 }
 
@@ -70,7 +63,46 @@ impl fmt::Display for FormatVersion {
     }
 }
 
+/// A change that the members of the previous release could not read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{what} needs {needed} of the replicated format; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
+)]
+pub struct NotYet {
+    /// The setting as a file spells it, or "this".
+    what: String,
+    /// The version that introduced it.
+    needed: FormatVersion,
+}
+
 impl State {
+    /// Checks that the cluster's format has these commands.
+    ///
+    /// # Errors
+    /// If a command, or a setting in it, is of a later version.
+    pub fn check_format(&self, commands: &[Command]) -> Result<(), NotYet> {
+        self.gate(|| commands.iter().filter_map(Command::needs).max())
+    }
+
+    /// Checks in advance that the cluster's format has all settings of a policy.
+    ///
+    /// # Errors
+    /// If a setting is of a later version.
+    pub fn check_format_of(&self, policy: &Policy) -> Result<(), NotYet> {
+        self.gate(|| policy.needs())
+    }
+
+    fn gate(&self, need: impl FnOnce() -> Need) -> Result<(), NotYet> {
+        let in_use = self.format_version();
+        if in_use >= FormatVersion::LATEST {
+            return Ok(());
+        }
+        match need() {
+            Some((needed, what)) if needed > in_use => Err(NotYet { what, needed }),
+            _ => Ok(()),
+        }
+    }
+
     /// The format version in which the state is written.
     pub fn format_version(&self) -> FormatVersion {
         self.body.format_version
@@ -100,11 +132,7 @@ impl State {
             if !members.is_empty() {
                 return Err(Refusal::FormatUnsupported { version, members });
             }
-            let kept_records = self.keeps_records();
             self.body.format_version = version;
-            if !kept_records {
-                self.begin_address_history();
-            }
         }
         Ok(Outcome::Applied)
     }

@@ -1,8 +1,7 @@
 //! The keys of hosts that are joining, and of CAs that hosts have taken with them. The keys of the
-//! members themselves are in Raft's membership. All of this needs format version 2.
+//! members themselves are in Raft's membership.
 
 use crate::{
-    FormatVersion,
     command::{Outcome, Refusal},
     state::State,
 };
@@ -42,11 +41,6 @@ impl HostKeys {
 }
 
 impl State {
-    /// Whether all members can read the keys of members.
-    pub fn lists_member_keys(&self) -> bool {
-        self.format_version() >= FormatVersion::SECOND
-    }
-
     /// The key of the host that has first used the token for this name, while that host joins.
     pub fn bound_key(&self, name: &str) -> Option<MemberKey> {
         self.enrolment(name)?;

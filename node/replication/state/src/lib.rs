@@ -37,6 +37,7 @@ mod command;
 mod console;
 mod devices;
 mod document;
+mod encoding;
 mod endings;
 mod enrolment;
 mod evacuation;
@@ -55,6 +56,7 @@ mod limits;
 mod load;
 mod logins;
 mod member_addresses;
+mod migration;
 mod moves;
 mod ownership;
 mod patch;
@@ -64,6 +66,7 @@ mod pki;
 mod reservation;
 mod revisions;
 mod secrets;
+mod section;
 mod sessions;
 mod snapshot;
 mod staging;
@@ -84,11 +87,12 @@ pub use capabilities::MemberCapabilities;
 pub use census::{ConnectionCounts, SaCounts};
 pub use command::*;
 pub use console::{ConsoleSession, ConsoleSessionCommand, ConsoleSessionKind, ConsoleSessions};
+pub use encoding::DecodeError;
 pub use endings::SaKey;
 pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
 pub use events::{Alert, Event, EventKind, EventSa, PackedEvent};
 pub use exposure::{Compromise, Exposure, SecretKind, SecretsInUse};
-pub use format_version::FormatVersion;
+pub use format_version::{FormatVersion, NotYet};
 pub use former_owners::Tenure;
 pub use host_keys::TokenClaim;
 pub use keys::{KeyId, MemberKeys};
@@ -98,6 +102,7 @@ pub use limits::*;
 pub use load::MemberLoad;
 pub use logins::{LoginAttempt, LoginScope};
 pub use member_addresses::MemberPorts;
+pub use migration::Migration;
 pub use moves::{LastMove, MovedSa, SaMove};
 pub use people::{
     AccessLimits, Account, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess,
@@ -108,6 +113,7 @@ pub use pki::{CertificateRecord, CertifiedKey, Issuer, Pki, PkiChange};
 pub use reservation::Reservation;
 pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
+pub use section::Unencodable;
 pub use sessions::{
     AUTHORIZATION_WINDOW, AcceptedLogin, AccountingSession, AuthorizationChange, EndCause,
     SessionKey, SessionStage, SessionTerms, SessionUpdate, Traffic,

@@ -126,10 +126,6 @@ evergate_catalog::limits! {
     /// Users that the API adds. A quarter more than one cluster is meant to serve.
     pub const MAX_USERS: usize = 250_000;
 
-    /// Users that the API adds until an upgrade from 0.1.0 is finalised. Members of that release
-    /// refuse further ones.
-    pub const MAX_USERS_OF_FIRST_FORMAT: usize = 100_000;
-
     /// Removed users beyond which no new user name is accepted. A removed user that was forgotten
     /// could log in again; existing users can still be removed.
     pub const MAX_REMOVED_USERS: usize = 100_000;

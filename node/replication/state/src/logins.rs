@@ -10,7 +10,7 @@
 
 use crate::{
     command::{Outcome, Refusal},
-    limits::MAX_LOGIN_COUNTS,
+    limits::{MAX_LOGIN_COUNTS, MAX_USERS},
     state::State,
 };
 use evergate_ike::{
@@ -206,12 +206,11 @@ impl State {
             self.sa(record.id).map(|r| &r.phase),
             Some(Phase::HalfOpen(_))
         ) {
-            let max_users = self.max_users();
             let familiar = &mut self.body.logins.familiar;
             // Attempts count under the name that the peer claims.
             let claimed = login.enrolled_device().unwrap_or(&login.user);
             familiar.insert(local_user(claimed), source::site(record.path.remote.ip()));
-            if familiar.len() > max_users {
+            if familiar.len() > MAX_USERS {
                 let first = familiar.keys().next().cloned();
                 familiar.remove(&first.unwrap_or_default());
             }

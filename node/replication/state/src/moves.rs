@@ -60,7 +60,7 @@ pub struct LastMove {
     pub hold_down: Duration,
 }
 
-/// The part of the state that format version 2 adds for moves.
+/// The part of the state that records moves.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Moves {
     count: u64,

@@ -24,7 +24,7 @@ impl State {
                 former: Vec::new(),
                 draining: false,
                 capabilities: MemberCapabilities::ALL,
-                format_version: FormatVersion::FIRST,
+                format_version: FormatVersion::UNANNOUNCED,
                 load: MemberLoad::default(),
                 silent_servers: Vec::new(),
                 ports: crate::MemberPorts::default(),
@@ -49,7 +49,7 @@ impl State {
         member.load = MemberLoad::default();
         member.terms = LeaseTerms::default();
         // Another version of the program may run now.
-        member.format_version = FormatVersion::FIRST;
+        member.format_version = FormatVersion::UNANNOUNCED;
         self.note_member(EventKind::MemberRestarted, name, "runs in a new process");
         Ok(Outcome::Applied)
     }

@@ -1,7 +1,6 @@
 //! The keys with which the cluster certifies itself and its users (invariant 17).
 //!
 //! None of this is part of the policy, so no document and no rollback loses a key or a revocation.
-//! All of it needs format version 2.
 
 use crate::{
     command::{Outcome, Refusal},

@@ -79,7 +79,7 @@ impl PatchedRevision {
     }
 }
 
-/// All of [`Revisions`] but the current version, as snapshots have it from format version 2 on.
+/// All of [`Revisions`] but the current version, as snapshots have it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct History {
     /// Newest first, each against the one before it in this list.
@@ -91,10 +91,12 @@ pub(crate) struct History {
 }
 
 impl Revisions {
-    pub(crate) fn history(&self) -> History {
-        let current = &self.current;
-        let later = std::iter::once(current).chain(&self.former);
-        let pairs = self.former.iter().zip(later);
+    /// Takes out all but the current version.
+    pub(crate) fn take_history(&mut self) -> History {
+        let all = std::mem::replace(self, self.inherited());
+        let current = &all.current;
+        let later = std::iter::once(current).chain(&all.former);
+        let pairs = all.former.iter().zip(later);
         let trial = |t: &PolicyTrial| (t.deadline, PatchedRevision::new(&t.fallback, current));
         let staged = |(staging, policy): &(Staging, Arc<Policy>)| {
             (
@@ -104,12 +106,12 @@ impl Revisions {
         };
         History {
             former: Vec::from_iter(pairs.map(|(own, later)| PatchedRevision::new(own, later))),
-            trial: self.trial.as_ref().map(trial),
-            staged: self.staged.as_ref().map(staged),
+            trial: all.trial.as_ref().map(trial),
+            staged: all.staged.as_ref().map(staged),
         }
     }
 
-    /// The reverse of [`Self::history`].
+    /// The reverse of [`Self::take_history`].
     pub(crate) fn restore(&mut self, history: History) {
         let current = &self.current;
         for revision in history.former.into_iter().take(MAX_REVISIONS - 1) {

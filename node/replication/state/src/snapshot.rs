@@ -1,11 +1,19 @@
-//! The whole state as bytes: `"EVGS" | format version (2) | state`. The version comes first, so
-//! that an earlier release can name it without decoding the rest.
+//! The whole state as bytes.
+//!
+//! ```text
+//! "EVGS" | format version (2) | number of parts (1) | for each part: its tag, and a section
+//! ```
+//! The version comes first, so that an earlier release can name it without decoding the rest. A
+//! part that is missing is empty, so a later format can add parts.
 //!
 //! The bytes hold secrets in the clear: code that stores or sends them must seal them first, and
 //! wipe them afterwards.
 
 use crate::{
     format_version::FormatVersion,
+    migration,
+    revisions::History,
+    section::{Unencodable, read_named, read_positional, write_named, write_positional},
     state::{Body, State},
 };
 
@@ -24,9 +32,100 @@ pub enum SnapshotError {
     /// The cluster uses a later format version.
     #[error("the state is written in {0} of the replicated format, this program knows up to {latest}", latest = FormatVersion::LATEST)]
     UnknownFormatVersion(FormatVersion),
+    /// The snapshot has a part that this program does not know.
+    #[error("the state has a part {0:?}, which only a later release reads")]
+    UnknownPart(String),
+    /// The snapshot needs a [`Migration`](crate::Migration).
+    #[error("the state is from a release before 0.2.0, and was not migrated")]
+    NotMigrated,
     /// The snapshot is damaged.
     #[error("snapshot is damaged: {0}")]
     Damaged(&'static str),
+}
+
+impl SnapshotError {
+    /// Whether the snapshot is intact, but needs another release or a migration.
+    pub fn is_of_other_release(&self) -> bool {
+        !matches!(self, Self::NotASnapshot | Self::Damaged(_))
+    }
+}
+
+const UNDECODABLE: SnapshotError = SnapshotError::Damaged("the content cannot be decoded");
+
+/// The tag of the policy's earlier versions. All other tags are the names of fields.
+const HISTORY: &str = "policy_history";
+
+/// Declares the encoding of each field of [`Body`]. A new field does not compile until it is here.
+macro_rules! parts {
+    (named: $($named:ident)*; positional: $($positional:ident)*;) => {
+        const TAGS: &[&str] = &[$(stringify!($named),)* $(stringify!($positional),)* HISTORY];
+
+        fn write_fields(body: &Body, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+            let Body { format_version: _, $($named,)* $($positional,)* } = body;
+            $(write_named($named, tagged(stringify!($named), out)?)?;)*
+            $(write_positional($positional, tagged(stringify!($positional), out)?)?;)*
+            Ok(())
+        }
+
+        fn read_field(body: &mut Body, tag: &str, rest: &mut &[u8]) -> Result<(), SnapshotError> {
+            match tag {
+                $(stringify!($named) => body.$named = read_named(rest).ok_or(UNDECODABLE)?,)*
+                $(stringify!($positional) => {
+                    body.$positional = read_positional(rest).ok_or(UNDECODABLE)?;
+                })*
+                _ => return Err(SnapshotError::UnknownPart(tag.to_owned())),
+            }
+            Ok(())
+        }
+    };
+}
+
+parts! {
+    named:
+        clock members gateways evacuations endings leases tickets sessions revisions secrets keys
+        enrolments events alerts audit api_tokens api_revocations users user_changes bars logins
+        acme moves console people host_keys former_owners pki last_backup exposure;
+    positional: sas reservations replay_edges usage ike_usage;
+}
+
+fn tagged<'a>(tag: &str, out: &'a mut Vec<u8>) -> Result<&'a mut Vec<u8>, Unencodable> {
+    postcard::to_io(tag, out).map_err(|_| Unencodable)
+}
+
+fn write_parts(mut body: Body, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+    let history = body.revisions.take_history();
+    out.push(TAGS.len().try_into().map_err(|_| Unencodable)?);
+    write_fields(&body, out)?;
+    write_named(&history, tagged(HISTORY, out)?)
+}
+
+fn read_parts(bytes: &[u8]) -> Result<Body, SnapshotError> {
+    let (&count, mut rest) = bytes.split_first().ok_or(UNDECODABLE)?;
+    let mut body = Body::default();
+    let mut history: Option<History> = None;
+    for _ in 0..count {
+        let tag;
+        (tag, rest) = postcard::take_from_bytes(rest).map_err(|_| UNDECODABLE)?;
+        match tag {
+            HISTORY => history = Some(read_named(&mut rest).ok_or(UNDECODABLE)?),
+            _ => read_field(&mut body, tag, &mut rest)?,
+        }
+    }
+    if !rest.is_empty() {
+        return Err(SnapshotError::Damaged("there is trailing data"));
+    }
+    if let Some(history) = history {
+        body.revisions.restore(history);
+    }
+    Ok(body)
+}
+
+/// The format version of a snapshot, and what follows it.
+pub(crate) fn split_version(bytes: &[u8]) -> Result<(FormatVersion, &[u8]), SnapshotError> {
+    let rest = bytes.strip_prefix(&MAGIC);
+    let split = rest.and_then(<[u8]>::split_first_chunk);
+    let (version, rest) = split.ok_or(SnapshotError::NotASnapshot)?;
+    Ok((FormatVersion(u16::from_be_bytes(*version)), rest))
 }
 
 /// A copy of the part of a state that a snapshot holds. It shares the policy and the large maps
@@ -40,29 +139,16 @@ impl SnapshotSource {
     /// # Panics
     /// Never: all that the state holds can be encoded.
     pub fn encode(self) -> Vec<u8> {
-        let Self(mut body) = self;
+        let Self(body) = self;
         let mut out = MAGIC.to_vec();
         out.extend(body.format_version.0.to_be_bytes());
-        let written = if body.format_version >= FormatVersion::SECOND {
-            let inherited = body.revisions.inherited();
-            let revisions = std::mem::replace(&mut body.revisions, inherited);
-            let parts = (
-                &body,
-                &body.moves,
-                &body.console,
-                &body.people,
-                &body.host_keys,
-                &body.former_owners,
-                &body.pki,
-                &body.last_backup,
-                &body.exposure,
-                &revisions.history(),
-            );
-            postcard::to_extend(&parts, out)
+        let written = if body.format_version < FormatVersion::THIRD {
+            migration::write_snapshot(body, &mut out).map_err(|_| Unencodable)
         } else {
-            postcard::to_extend(&body, out)
+            write_parts(body, &mut out)
         };
-        written.expect("plain values into memory")
+        written.expect("plain values into memory");
+        out
     }
 }
 
@@ -90,35 +176,21 @@ impl State {
     /// # Errors
     /// As for [`State::from_snapshot`].
     pub fn from_snapshot_up_to(bytes: &[u8], known: FormatVersion) -> Result<Self, SnapshotError> {
-        let rest = bytes
-            .strip_prefix(&MAGIC)
-            .ok_or(SnapshotError::NotASnapshot)?;
-        let (version, rest) = rest
-            .split_first_chunk()
-            .ok_or(SnapshotError::NotASnapshot)?;
-        let version = FormatVersion(u16::from_be_bytes(*version));
+        let (version, rest) = split_version(bytes)?;
         if version > known {
             return Err(SnapshotError::UnknownFormatVersion(version));
         }
-        let undecodable = |_| SnapshotError::Damaged("the content cannot be decoded");
-        let (mut body, mut rest) = postcard::take_from_bytes::<Body>(rest).map_err(undecodable)?;
+        let mut body = if version < FormatVersion::THIRD {
+            migration::read_snapshot(version, rest)?
+        } else {
+            read_parts(rest)?
+        };
         body.format_version = version;
-        if version >= FormatVersion::SECOND {
-            (body.moves, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.console, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.people, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.host_keys, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.former_owners, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.pki, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.last_backup, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            (body.exposure, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            let history;
-            (history, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
-            body.revisions.restore(history);
-        }
-        if !rest.is_empty() {
-            return Err(SnapshotError::Damaged("there is trailing data"));
-        }
+        Self::from_body(body)
+    }
+
+    /// Completes what a snapshot holds with what is derived from it.
+    pub(crate) fn from_body(mut body: Body) -> Result<Self, SnapshotError> {
         let policy = &body.revisions.current.policy;
         body.leases.restore(policy, body.users.values());
         let mut state = Self {

@@ -1,4 +1,4 @@
-//! Changes of the policy by patches, from format version 2 on.
+//! Changes of the policy by patches.
 //!
 //! A change takes as much room in the log as its patch. A large patch is split into parts, each in
 //! an entry of its own. The parts change a *staged* copy of the policy, which nothing else reads,
@@ -6,7 +6,6 @@
 
 use crate::{
     command::{Command, Outcome, Refusal},
-    format_version::FormatVersion,
     limits::{MAX_POLICY_PART, STAGING_TIMEOUT},
     patch::{Form, Patch},
     state::State,
@@ -63,12 +62,10 @@ pub(crate) struct Staging {
 }
 
 impl PolicyProposal {
-    /// The commands that make the change in a cluster with this format. Each must be proposed after
-    /// the one before it has been applied, and only the last one changes the policy. `change` is a
-    /// random number, which tells the parts of this change from those of others.
-    ///
-    /// The first format has only the whole policy in one command, which may exceed a log entry.
-    pub fn commands(self, format: FormatVersion, change: u64) -> Vec<Command> {
+    /// The commands that make the change. Each must be proposed after the one before it has been
+    /// applied, and only the last one changes the policy. `change` is a random number, which tells
+    /// the parts of this change from those of others.
+    pub fn commands(self, change: u64) -> Vec<Command> {
         let Self {
             expected,
             before,
@@ -76,21 +73,6 @@ impl PolicyProposal {
             author,
             confirm_within,
         } = self;
-        if format < FormatVersion::SECOND {
-            return vec![match confirm_within {
-                None => Command::SetPolicy {
-                    expected,
-                    policy,
-                    author,
-                },
-                Some(within) => Command::TryPolicy {
-                    expected,
-                    policy,
-                    author,
-                    within,
-                },
-            }];
-        }
         let patches = Patch::between(&before, &policy, Form::Quick).split(MAX_POLICY_PART);
         let count = patches.len();
         let part = |(number, patch)| {

@@ -111,7 +111,7 @@ pub struct State {
 }
 
 /// The part of the state stored in snapshots.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Body {
     pub(crate) clock: UnixMillis,
     pub(crate) members: BTreeMap<String, RegisteredMember>,
@@ -135,7 +135,6 @@ pub(crate) struct Body {
     pub(crate) revisions: Revisions,
     pub(crate) secrets: ClusterSecrets,
     /// Stored in the header of a snapshot.
-    #[serde(skip)]
     pub(crate) format_version: FormatVersion,
     pub(crate) keys: ClusterKeyState,
     pub(crate) enrolments: Enrolments,
@@ -150,29 +149,15 @@ pub(crate) struct Body {
     pub(crate) bars: Bars,
     pub(crate) logins: LoginLimits,
     pub(crate) acme: Arc<Acme>,
-    /// Follows the rest in a snapshot, from format version 2 on.
-    #[serde(skip)]
     pub(crate) moves: Moves,
-    /// Follows the moves in a snapshot.
-    #[serde(skip)]
     pub(crate) console: crate::ConsoleSessions,
-    /// Follows the console's sessions in a snapshot.
-    #[serde(skip)]
     pub(crate) people: crate::people::People,
-    /// Follows the people in a snapshot.
-    #[serde(skip)]
     pub(crate) host_keys: crate::host_keys::HostKeys,
-    /// The end of each former owner's holdover. Follows the host keys in a snapshot.
-    #[serde(skip)]
+    /// The end of each former owner's holdover.
     pub(crate) former_owners: BTreeMap<crate::Tenure, UnixMillis>,
-    /// Follows the former owners in a snapshot.
-    #[serde(skip)]
     pub(crate) pki: Arc<crate::Pki>,
-    /// The cluster's time and the calendar time of the last backup. Follows the PKI in a snapshot.
-    #[serde(skip)]
+    /// The cluster's time and the calendar time of the last backup.
     pub(crate) last_backup: Option<(UnixMillis, UnixMillis)>,
-    /// Follows the last backup in a snapshot.
-    #[serde(skip)]
     pub(crate) exposure: Option<Arc<crate::Exposure>>,
 }
 

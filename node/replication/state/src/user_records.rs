@@ -4,7 +4,6 @@
 //! downtime. These records therefore hold calendar times.
 
 use crate::{
-    FormatVersion,
     address_history::AddressHistory,
     calendar::Calendar,
     command::{Outcome, Refusal},
@@ -22,7 +21,7 @@ use std::collections::BTreeMap;
 /// Months whose volumes are kept beside the present one's, in case that the date is wrong.
 const OTHER_MONTHS: usize = 3;
 
-/// A change of the records about users. Needs format version 2.
+/// A change of the records about users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordCommand {
     /// Sets the time at which a user expires.
@@ -51,6 +50,7 @@ pub enum RecordCommand {
         /// The milliseconds by which the calendar is ahead of the cluster's clock.
         offset: i64,
         /// The time on the cluster's clock from which this offset holds.
+        #[serde(default)]
         since: UnixMillis,
     },
 }
@@ -70,6 +70,7 @@ pub(crate) struct UserRecords {
     volumes: ChunkedMap<Bucket, u64>,
     /// The ends and the volumes of the other months with traffic, in the order in which they were
     /// left.
+    #[serde(default)]
     other_months: Vec<(UnixMillis, ChunkedMap<Bucket, u64>)>,
     /// The epoch and the number of each gateway's latest report.
     reports: BTreeMap<GatewayId, (u32, u64)>,
@@ -166,11 +167,6 @@ impl State {
 
     pub(crate) fn records(&self) -> &UserRecords {
         &self.body.people.records
-    }
-
-    /// Whether snapshots have a place for the records, and so for the calendar.
-    pub fn keeps_records(&self) -> bool {
-        self.format_version() >= FormatVersion::SECOND
     }
 
     /// Applies [`Command::ChangeRecords`](crate::Command::ChangeRecords).
@@ -288,7 +284,7 @@ impl State {
         let was_up = self
             .sa(record.id)
             .is_some_and(|old| old.phase.established().is_some());
-        let is_new = self.keeps_records() && !was_up && record.identities().is_some();
+        let is_new = !was_up && record.identities().is_some();
         let Some(e) = record.phase.established().filter(|_| is_new) else {
             return;
         };

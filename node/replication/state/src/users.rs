@@ -2,8 +2,7 @@
 
 use crate::{
     command::{Outcome, Refusal},
-    format_version::FormatVersion,
-    limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS, MAX_USERS_OF_FIRST_FORMAT},
+    limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS},
     state::State,
 };
 use evergate_ike::policy::{AccessChange, AccessShift, Policy, User};
@@ -206,14 +205,6 @@ impl State {
         Ok(())
     }
 
-    /// The number of users that the API may add. All members must decide alike.
-    pub(crate) fn max_users(&self) -> usize {
-        match self.format_version() {
-            FormatVersion::FIRST => MAX_USERS_OF_FIRST_FORMAT,
-            _ => MAX_USERS,
-        }
-    }
-
     /// Replaces a user, provided that the entry is still as the proposer saw it, so that no
     /// concurrent change is lost.
     pub(crate) fn set_user(
@@ -222,17 +213,13 @@ impl State {
         expected: Option<&User>,
         user: Option<&User>,
     ) -> Result<Outcome, Refusal> {
-        let max_users = self.max_users();
         let policy = &self.body.revisions.current.policy;
         let users = &mut self.body.users;
         let bars = &mut self.body.bars;
         if users.get(name) != expected || policy.users.contains_key(name) {
             return Err(Refusal::StaleUser(name.to_owned()));
         }
-        let is_full = expected.is_none() && user.is_some() && users.len() >= max_users;
-        if is_full && max_users < MAX_USERS {
-            return Err(Refusal::Limit("users before the upgrade is finalised"));
-        }
+        let is_full = expected.is_none() && user.is_some() && users.len() >= MAX_USERS;
         if is_full || name.len() > MAX_NAME {
             return Err(Refusal::Limit("users"));
         }

@@ -82,7 +82,7 @@ struct BackupHeader {
     number: u64,
     founded: u64,
     taken: UnixMillis,
-    /// Each name, a space, and the address. Release 0.1.0 writes names, and only prints them.
+    /// Each name, a space, and the address. The oldest backups have only names.
     members: Vec<String>,
 }
 
@@ -180,7 +180,7 @@ fn read(plain: &[u8]) -> Result<Backup, BackupError> {
         },
         taken: head.taken,
         members: members.collect(),
-        state: State::from_snapshot(state)?,
+        state: State::from_backup(state)?,
     })
 }
 

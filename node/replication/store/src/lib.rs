@@ -18,5 +18,6 @@ pub use key::{ClusterKey, ClusterKeyError};
 pub use keyring::{KeyRing, RingError};
 pub use latency::{Histogram, Latencies};
 pub use storage::{
-    Disk, Meta, OpenedStore, SnapshotStore, Storage, StorageBackend, Store, StoreError, WritePhase,
+    Disk, KEPT, Meta, OpenedStore, Peeked, SnapshotStore, Storage, StorageBackend, Store,
+    StoreError, Successor, WritePhase, peek,
 };

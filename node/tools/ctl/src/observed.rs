@@ -46,7 +46,7 @@ pub(super) async fn trace(
     }
 }
 
-/// Asks whether traffic is passing. A member of an earlier release does not know.
+/// Asks whether traffic is passing.
 pub(super) async fn summary(mut client: Client, arguments: &CtlArgs) -> Option<TrafficSummary> {
     let listed = client
         .list_alerts(timed(arguments, ListAlertsRequest {}))

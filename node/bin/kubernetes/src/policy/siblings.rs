@@ -1,6 +1,6 @@
 //! Shares the gateways of a release, so that every member is an endpoint of their Services.
 //!
-//! The chart writes each gateway once and unshared, which a member of any release can read. Here it
+//! The chart writes each gateway once and unshared. Here it
 //! gets a sibling for each further member: `main` stays, with its ID and SAs, and `main.1`,
 //! `main.2` and so on are added. Each has an EndpointSlice, which leads to the pod that serves it.
 
@@ -16,19 +16,14 @@ use evergate_proto::admin::{Member, MemberStage};
 use std::collections::BTreeSet;
 use tonic::Status;
 
-/// The version of the replicated format that introduced shared gateways.
-const FORMAT_VERSION: u32 = 2;
-
-/// Shares the gateways of the sources that ask for it, unless the cluster's format is too old.
+/// Shares the gateways of the sources that ask for it.
 /// Returns the number of pods that the siblings were made for.
 pub(super) async fn share(
     sources: &mut [Source],
     member: &LocalMember,
     release: &Release,
 ) -> Result<Option<u32>, Status> {
-    if !sources.iter().any(|source| source.shares_gateways)
-        || member.format_version().await? < FORMAT_VERSION
-    {
+    if !sources.iter().any(|source| source.shares_gateways) {
         return Ok(None);
     }
     let pods = pods(&member.members().await?, release);

@@ -18,7 +18,7 @@ use evergate_proto::admin::{
 };
 use evergate_state::{
     ApiRole, Command, ConsoleSession, ConsoleSessionCommand, ConsoleSessionKind, ConsoleSessions,
-    FormatVersion, Outcome, Refusal, State,
+    Outcome, Refusal, State,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -94,20 +94,13 @@ pub(super) fn shown(node: &MemberContext, at: UnixMillis) -> u64 {
     node.clock.shown(at)
 }
 
-fn has_format(node: &MemberContext) -> bool {
-    node.replica.read(State::format_version) >= FormatVersion::SECOND
-}
-
 fn can_commit(node: &MemberContext) -> bool {
-    has_format(node) && !node.health.has_failed() && node.coordinator.quorum.lost_for().is_none()
+    !node.health.has_failed() && node.coordinator.quorum.lost_for().is_none()
 }
 
 /// Explains a restricted session or code.
 fn restriction(node: &MemberContext) -> String {
-    let why = match has_format(node) {
-        true => "the cluster could not record it; sign in anew when this member has a majority",
-        false => "the cluster records no sessions until `evergate ctl upgrade --finalize`",
-    };
+    let why = "the cluster could not record it; sign in anew when this member has a majority";
     format!("valid at {} only, and only for reading: {why}", node.name)
 }
 

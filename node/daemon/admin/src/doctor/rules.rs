@@ -484,8 +484,6 @@ fn reported(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
         found.0.extend(report.findings.iter().map(|f| Finding {
             member: name.to_owned(),
-            // A member of release 0.1.0 sends no remedy.
-            remedy: Subject::remedy_of(&f.subject).to_owned(),
             ..f.clone()
         }));
     }

@@ -17,7 +17,6 @@ use evergate_proto::{
 };
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
-use tonic::Code;
 
 /// Returns the topology, as far as the members that answer know it.
 pub(crate) async fn get(node: &MemberContext) -> GetTopologyResponse {
@@ -88,10 +87,6 @@ async fn ask(node: &MemberContext, member: &str) -> Option<Survey> {
     let answer = forward::probe(node, member, Call::Survey(SurveyRequest {})).await;
     match answer.ok()?? {
         Answer::Survey(survey) => Some(survey),
-        // A member of release 0.1.0 does not know the call, and says so unless it has failed.
-        Answer::Refusal(refusal) if Code::from(refusal.code) != Code::Unavailable => {
-            Some(Survey::default())
-        }
         _ => None,
     }
 }

@@ -139,7 +139,6 @@ impl History {
 
     async fn ask(&self, node: &MemberContext, member: &str) {
         let request = self.0.lock().request(process(node), member);
-        // A member of release 0.1.0 refuses the call.
         let answer = forward::probe(node, member, Call::History(request)).await;
         if let Ok(Some(Answer::History(changes))) = answer {
             self.0.lock().merge(member, changes);

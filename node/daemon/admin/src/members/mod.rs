@@ -144,10 +144,7 @@ fn known_secrets(node: &MemberContext) -> Vec<String> {
         false => "the key of the users' CA, which can certify any user and the gateway. `ctl ca replace` and `ctl ca retire` end that",
     });
     if node.replica.cluster().enrols() {
-        known.push(match node.replica.read(State::lists_member_keys) {
-            true => "the key of the cluster CA. From the removal on, its certificates admit no caller of the API: use `ctl token create` on a member, or another CA. Then make a new backup, since an earlier one trusts that CA",
-            false => "the key of the cluster CA, which can certify members and administrators",
-        });
+        known.push("the key of the cluster CA. From the removal on, its certificates admit no caller of the API: use `ctl token create` on a member, or another CA. Then make a new backup, since an earlier one trusts that CA");
     }
     known.into_iter().map(str::to_owned).collect()
 }

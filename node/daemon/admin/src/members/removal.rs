@@ -6,7 +6,7 @@ use evergate_api::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::{MemberStatus, is_arbiter};
 use evergate_proto::admin::{RemoveMemberRequest, RemoveMemberResponse};
-use evergate_state::{Command, EnrolmentStage, Outcome, Refusal, State};
+use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -88,17 +88,10 @@ impl MembershipEditor<'_> {
                 "{name:?} is not removed yet, because too few members answer; still trying"
             )));
         }
-        let unrevoked = (!self.node.replica.read(State::lists_member_keys)).then(|| {
-            "until the upgrade is finalised, any certificate of the cluster CA with a member's name counts as that member".to_owned()
-        });
         Ok(RemoveMemberResponse {
             moved,
             withdrawn: false,
-            warnings: even(voters)
-                .into_iter()
-                .chain(unrevoked)
-                .chain(unheard)
-                .collect(),
+            warnings: even(voters).into_iter().chain(unheard).collect(),
             known_secrets,
         })
     }
@@ -109,7 +102,7 @@ impl MembershipEditor<'_> {
             return Ok(Vec::new());
         }
         let cluster = self.node.replica.cluster();
-        if let Some(command) = self.node.replica.read(|s| cluster.distrust_authority(s)) {
+        if let Some(command) = cluster.distrust_authority() {
             self.commit(command).await?;
         }
         Ok(known_secrets(self.node))

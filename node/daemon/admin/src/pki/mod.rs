@@ -20,9 +20,7 @@ use evergate_proto::admin::{
     IssueCertificateResponse, UsersCa, change_users_ca_request::Change,
 };
 use evergate_provision::{AuthorityError, authority::Signer};
-use evergate_state::{
-    CertificateRecord, CertifiedKey, Command, FormatVersion, Issuer, Pki, PkiChange, State,
-};
+use evergate_state::{CertificateRecord, CertifiedKey, Command, Issuer, Pki, PkiChange};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The longest lifetime of a user's certificate, in days.
@@ -160,9 +158,6 @@ pub(crate) async fn change(
     let wanted = request
         .change
         .ok_or_else(|| AdminError::field("change", "expected a change"))?;
-    if node.replica.read(State::format_version) < FormatVersion::SECOND {
-        return refused("the cluster can keep a CA only after `evergate ctl upgrade --finalize`");
-    }
     // No clock may keep an operator from taking access away.
     let now = match wanted {
         Change::Revoke(_) => None,

@@ -366,9 +366,9 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
         let chosen: Vec<_> = chosen.collect();
         let timed = chosen.iter().map(|one| leading.timed(state, &fenced, one));
         let assignments: Vec<Assignment> = timed.collect();
-        let former = chosen.iter().filter_map(|(gateway, epoch, _)| {
-            leading.leadership.former_owner(state, *gateway, *epoch)
-        });
+        let former = chosen
+            .iter()
+            .filter_map(|(gateway, epoch, _)| leading.leadership.former_owner(*gateway, *epoch));
         let former: Vec<Command> = former.collect();
         (!chosen.is_empty()).then_some((leading.term, chosen, former, assignments))
     })?;

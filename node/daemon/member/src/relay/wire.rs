@@ -1,5 +1,4 @@
-//! The messages of a relay stream. Release 0.1.0 reads all of them but the variants that need
-//! format version 2.
+//! The messages of a relay stream.
 
 use crate::{
     cluster::message::{decode, encode},
@@ -45,8 +44,7 @@ enum Wire<'a> {
     #[serde(borrow)]
     Outer(WireDatagram<'a>),
     InLane(Lane, #[serde(borrow)] Raw<'a>),
-    /// The moves of SAs that the sender has applied, if any. This and the following variants need
-    /// format version 2.
+    /// The moves of SAs that the sender has applied, if any.
     After(u64),
     #[serde(borrow)]
     Reply(WireDatagram<'a>),
@@ -234,7 +232,7 @@ mod tests {
         ]
     }
 
-    /// One packet of each kind that needs format version 2.
+    /// One packet of each further kind.
     fn later_packets() -> Vec<HeldPacket> {
         let local: SocketAddr = "192.0.2.2:4500".parse().unwrap();
         let remote: SocketAddr = "192.0.2.1:9".parse().unwrap();

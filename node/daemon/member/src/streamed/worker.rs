@@ -308,9 +308,7 @@ impl<T: Topic> Worker<T> {
         loop {
             let began = Instant::now();
             let refusal = match self.stream(&member, &progress).await {
-                Err(error @ (StreamError::Unsupported | StreamError::Refused(_))) => {
-                    Some(error.to_string())
-                }
+                Err(error @ StreamError::Refused(_)) => Some(error.to_string()),
                 // Other parts report a member that is down.
                 Ok(()) | Err(StreamError::Unreachable(_)) => None,
             };

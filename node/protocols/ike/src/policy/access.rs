@@ -39,6 +39,7 @@ pub struct Audience {
     pub everybody: bool,
     /// The sources of these users. If there is none, `everybody` is of any source, and names and
     /// groups are those of the cluster's own users.
+    #[serde(default)]
     pub sources: Vec<Source>,
 }
 
@@ -64,8 +65,10 @@ pub struct AccessRule {
     pub to: Vec<TrafficSelector>,
     /// The addresses that may open connections to the users' devices, with the protocols and the
     /// ports of the devices.
+    #[serde(default)]
     pub from: Vec<TrafficSelector>,
     /// Networks that `to` and `from` do not include. Another rule may allow them.
+    #[serde(default)]
     pub except: Vec<IpNet>,
     /// The calendar time from which the rule does not hold.
     pub expires: Option<UnixMillis>,

@@ -7,6 +7,7 @@ use super::{
     log::{LogStore, StoredIdentity},
     machine::{Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
+    migration::ensure_compatible,
     transport::{MemberClients, Network, decode},
     types::{Membership, NodeId, RaftNode, is_arbiter},
 };
@@ -169,6 +170,7 @@ async fn discover(
             let Some(peers) = peers else { continue };
             match peers.member(node).hello(request.clone()).await {
                 Ok(answer) => {
+                    ensure_compatible(&answer.members)?;
                     forming &= answer.forming;
                     generation = generation.max(from_proto(answer.generation));
                 }
@@ -242,6 +244,7 @@ async fn request_admission(
         for (who, mut peer) in all {
             match peer.join(request.clone()).await {
                 Ok(reply) => {
+                    ensure_compatible(&reply.members)?;
                     let member_list = decode::<MemberList>(&reply.members);
                     let member_list =
                         member_list.map_err(|e| JoinError::Refused(e.message().to_owned()))?;

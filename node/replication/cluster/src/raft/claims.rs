@@ -13,14 +13,7 @@ pub(crate) async fn commit(
     by: &str,
     claim: TokenClaim,
 ) -> Result<Outcome, ProposeError> {
-    let command = match shared.read(|state| state.lists_member_keys()) {
-        true => Command::ClaimTokenWithKey(Box::new(claim.clone())),
-        false => Command::ClaimToken {
-            member: claim.member.clone(),
-            address: claim.address.clone(),
-            digest: claim.digest,
-        },
-    };
+    let command = Command::ClaimTokenWithKey(Box::new(claim.clone()));
     let outcome = shared.propose(vec![command]).await?.pop();
     let outcome = outcome.ok_or(ProposeError::Closed)?;
     let (code, text) = match &outcome {

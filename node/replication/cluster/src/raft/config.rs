@@ -127,12 +127,39 @@ pub enum JoinError {
         /// The later generation's number.
         later: u64,
     },
+    /// The state is from a release before 0.2.0, and has other members.
+    #[error(
+        "it is from a release before 0.2.0, with whose members this one cannot run. Nothing was \
+         changed. {MIGRATION_STEP}"
+    )]
+    NotMigrated,
+    /// Another member runs a release before 0.2.0.
+    #[error(
+        "another member runs a release before 0.2.0, with which this one cannot run. \
+         {MIGRATION_STEP}"
+    )]
+    OlderMembers,
     /// An operating system error.
     #[error("{0}: {1}")]
     System(&'static str, io::Error),
     /// Raft does not start.
     #[error("raft: {0}")]
     Raft(String),
+}
+
+const MIGRATION_STEP: &str = "Stop all members, and install this release on each. Then run \
+    `evergate recover --the-others-are-gone` on the member with the longest log, which `evergate \
+    recover` shows. Start that member, and then the others, which rejoin. Only the SAs end";
+
+impl JoinError {
+    /// Whether only another release or a migration can help, and no further start.
+    pub fn needs_other_release(&self) -> bool {
+        match self {
+            Self::NotMigrated | Self::OlderMembers | Self::Store(StoreError::Format { .. }) => true,
+            Self::SnapshotContent { source, .. } => source.is_of_other_release(),
+            _ => false,
+        }
+    }
 }
 
 impl RaftConfig {

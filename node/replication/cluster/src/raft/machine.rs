@@ -10,11 +10,11 @@ use super::{
     },
     window::ProposalWindow,
 };
-use crate::{context::ReplicaContext, entry, plaintext::Plaintext};
+use crate::{context::ReplicaContext, plaintext::Plaintext};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_state::{
-    Entry, FormatVersion, KeyId, Outcome, SnapshotError, SnapshotSource, State, Topic,
+    Entry, FormatVersion, KeyId, Migration, Outcome, SnapshotError, SnapshotSource, State, Topic,
 };
 use evergate_store as store;
 use evergate_store::{
@@ -53,10 +53,19 @@ pub(super) struct ProposerProgress {
 
 /// Snapshot metadata stored with the state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct SnapshotHeader {
+pub(super) struct SnapshotHeader {
     applied: Option<LogId>,
     membership: Membership,
     proposers: BTreeMap<NodeId, ProposerProgress>,
+}
+
+impl SnapshotHeader {
+    pub(super) fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: self.applied,
+            last_membership: self.membership.clone(),
+        }
+    }
 }
 
 /// The state machine of a member.
@@ -156,10 +165,7 @@ impl SnapshotManager {
         head: &SnapshotHeader,
         state: SnapshotSource,
     ) -> io::Result<(SnapshotMeta, Bytes)> {
-        let meta = SnapshotMeta {
-            last_log_id: head.applied,
-            last_membership: head.membership.clone(),
-        };
+        let meta = head.meta();
         let first = postcard::to_stdvec(&(FORMAT, head)).map_err(io::Error::other)?;
         let plain = Plaintext(state.encode());
         let blob = self
@@ -189,7 +195,7 @@ impl SnapshotManager {
             .sealer
             .open(BlobKind::Snapshot, number, &mut blob)
             .map_err(|source| JoinError::Snapshot { number, source })?;
-        let opened = parse(plain, self.shared.format_version);
+        let opened = parse(plain, &self.shared);
         self.shared.keys_in_use.snapshot(&blob, &self.shared.ring);
         blob.zeroize();
         opened.map_err(|source| JoinError::SnapshotContent { number, source })
@@ -203,14 +209,22 @@ fn describe(meta: &SnapshotMeta, sealed: &[u8]) -> io::Result<Bytes> {
     Ok(stored.into())
 }
 
-fn parse(plain: &[u8], known: FormatVersion) -> Result<(SnapshotHeader, State), SnapshotError> {
+fn parse(plain: &[u8], shared: &ReplicaContext) -> Result<(SnapshotHeader, State), SnapshotError> {
+    let (head, state) = split_header(plain)?;
+    let state = match shared.migration {
+        Some(_) => Migration::read_snapshot(state)?,
+        None => State::from_snapshot_up_to(state, shared.format_version)?,
+    };
+    Ok((head, state))
+}
+
+/// Splits an unsealed snapshot into its header and the encoded state.
+pub(super) fn split_header(plain: &[u8]) -> Result<(SnapshotHeader, &[u8]), SnapshotError> {
     let (&format, rest) = plain.split_first().ok_or(SnapshotError::NotASnapshot)?;
     if format != FORMAT {
         return Err(SnapshotError::UnknownVersion(format.into()));
     }
-    let (head, state): (SnapshotHeader, &[u8]) =
-        postcard::take_from_bytes(rest).map_err(|_| SnapshotError::NotASnapshot)?;
-    Ok((head, State::from_snapshot_up_to(state, known)?))
+    postcard::take_from_bytes(rest).map_err(|_| SnapshotError::NotASnapshot)
 }
 
 /// The number that names a snapshot and is authenticated with it. Raft counts entries from zero,
@@ -265,10 +279,7 @@ impl StateMachine {
                 });
             match opened {
                 Ok((size, (head, state))) => {
-                    machine.snapshots.lock().meta = Some(SnapshotMeta {
-                        last_log_id: head.applied,
-                        last_membership: head.membership.clone(),
-                    });
+                    machine.snapshots.lock().meta = Some(head.meta());
                     machine.snapshots.size.store(size, Ordering::Relaxed);
                     machine.take(head, state);
                     return Ok((machine, full));
@@ -277,6 +288,7 @@ impl StateMachine {
             }
         }
         match failure {
+            Some(error) if error.needs_other_release() => Err(error),
             // The log is complete, so no snapshot is needed.
             _ if least == 0 => Ok((machine, full)),
             Some(error) => Err(error),
@@ -435,6 +447,11 @@ impl StateMachine {
                 version = version.0,
                 "the replicated format is at {version}"
             );
+            // A later release then need not replay entries of the former format, and an earlier
+            // one can name the format without opening the log. A new cluster has no such entries.
+            if self.shared.read(State::policy_version) > 0 {
+                self.full.notify_one();
+            }
         }
         if version > self.shared.format_version {
             // This process is not a member, or was mistaken for another program version.
@@ -459,11 +476,11 @@ impl StateMachine {
             .map_err(|e| io::Error::other(format!("{batch}: {e}")))?;
         // The leader validated the batch before logging it, so another program version is leader or
         // wrote this log.
-        entry::decode(plain, self.shared.format_version).ok_or_else(|| {
-            io::Error::other(format!(
-                "{batch} cannot be decoded; another version of the program wrote it"
-            ))
-        })
+        let entry = match self.shared.migration {
+            Some(migration) => migration.read_entry(plain),
+            None => Entry::decode(plain, self.shared.format_version),
+        };
+        entry.map_err(|why| io::Error::other(format!("{batch} {why}")))
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     log::{LogStore, OpenedLog, StoredIdentity},
     machine::{LocalProposer, Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
+    migration,
     proposer::{Forwarder, gather},
     reconciler, reseal, rollback,
     transport::{MemberClients, RpcHandler, Services, serve},
@@ -106,7 +107,7 @@ impl Drop for RuntimeGuard {
 }
 
 /// Runs a member from start to shutdown.
-fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
+fn run_member(runtime: Runtime, mut config: RaftConfig, ready: Ready, signals: &EndSignals) {
     let for_members = config.interconnect.is_some().then(|| {
         Ok([
             new_runtime("heartbeats", 1)?,
@@ -118,8 +119,10 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         Err(e) => return drop(ready.send(Err(e))),
     };
     let shared = Arc::new(ReplicaContext::new(&config.replica));
-    let opened = rollback::open_storage(&config.storage)
-        .and_then(|store| LogStore::open(&config.storage, store, shared.failed.clone()));
+    let opened = runtime.block_on(migration::open(&mut config));
+    let opened = opened.and_then(|store| {
+        LogStore::open(&config.storage, store, shared.failed.clone()).map_err(JoinError::from)
+    });
     let OpenedLog {
         log,
         identity,
@@ -127,7 +130,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         snapshots,
     } = match opened {
         Ok(opened) => opened,
-        Err(e) => return drop(ready.send(Err(e.into()))),
+        Err(e) => return drop(ready.send(Err(e))),
     };
     let window = Arc::new(ProposalWindow::default());
     let [handle, relays] = for_members
@@ -371,10 +374,12 @@ async fn start_transport(
     })
 }
 
-type SecuredInterconnect = (Tls, Arc<dyn Interconnect>);
+pub(super) type SecuredInterconnect = (Tls, Arc<dyn Interconnect>);
 
 /// Opens the listener and prepares TLS. A member without a cluster has neither.
-fn open_transport(config: &mut RaftConfig) -> Result<Option<SecuredInterconnect>, JoinError> {
+pub(super) fn open_transport(
+    config: &mut RaftConfig,
+) -> Result<Option<SecuredInterconnect>, JoinError> {
     let credentials = config.credentials.as_ref();
     let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
     if let Some(tls) = &tls {

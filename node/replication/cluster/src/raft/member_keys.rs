@@ -2,7 +2,7 @@
 //!
 //! A member that joins is listed with the key to which its token is bound. Any other key is one
 //! that the member has named in its answer to a greeting. That answer comes from a listed key, so a
-//! member can change its key. Only a founder, or a member of a cluster that is being upgraded, has
+//! member can change its key. Only a founder, or a member of a cluster that was migrated, has
 //! no listed key yet: it is believed for its certificate and its address, once.
 
 use super::{
@@ -10,7 +10,7 @@ use super::{
     types::{NodeId, RaftNode, is_arbiter},
 };
 use evergate_model::{KeyDigest, MemberKey};
-use evergate_state::{Command, State};
+use evergate_state::Command;
 use openraft::async_runtime::WatchReceiver as _;
 use std::collections::BTreeMap;
 
@@ -91,9 +91,9 @@ impl Cluster {
     }
 
     /// The command that must precede the removal of a host which has had the cluster's secrets.
-    pub fn distrust_authority(&self, state: &State) -> Option<Command> {
+    pub fn distrust_authority(&self) -> Option<Command> {
         let own = *self.authority_keys().first()?;
-        (self.enrols() && state.lists_member_keys()).then_some(Command::DistrustAuthority(own))
+        self.enrols().then_some(Command::DistrustAuthority(own))
     }
 
     /// The keys of the cluster CAs that this member trusts; none for a standalone member.

@@ -74,6 +74,11 @@ impl MemberList {
         }
     }
 
+    /// Whether the sender has a membership, but has not given its term, as releases before 0.2.0.
+    pub(super) fn lacks_term(&self) -> bool {
+        self.at.is_some() && self.term.0.is_none()
+    }
+
     /// Whether this list is as recent as another. An entry that a later leader has discarded can
     /// have the higher index.
     fn supersedes(&self, other: &Self) -> bool {

@@ -21,7 +21,7 @@
 //! - `rollback`: recognises a disk that was restored from an old copy.
 //! - `reseal`: retires old cluster keys. `releases`: asks the members which release they run.
 //! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
-//!   older one.
+//!   older one. `migration`: starts one from the state of an old release.
 //! - `member`: a member's lifecycle. `cluster`: the public handle.
 //!
 //! A proposal completes when it is applied *locally*, regardless of the leader. It is sent to the
@@ -56,6 +56,7 @@ mod member;
 mod member_keys;
 mod member_list;
 mod meta;
+mod migration;
 mod pacing;
 mod pair;
 mod partial_cut;
@@ -84,6 +85,7 @@ pub use config::{InterconnectSource, JoinConfig, JoinError, RaftConfig};
 pub use copies::CopyKind;
 pub use log::sealed_proposals;
 pub use measurements::Measured;
+pub use migration::{StoredFormat, stored_format};
 pub use recovery::{NewGeneration, OfflineStore};
 pub use releases::Release;
 pub use renewals::{GrantHandler, RenewalSource};

@@ -294,9 +294,8 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
                 own: cluster.id(),
                 promotable: &promotable,
             };
-            let keys = rekeyed.filter(|_| state.lists_member_keys());
             (
-                view.next().or(keys.map(MembershipStep::ListKeys)),
+                view.next().or(rekeyed.map(MembershipStep::ListKeys)),
                 view.awaits_member(),
             )
         });
@@ -389,7 +388,7 @@ async fn take(
             .await
         }
         MembershipStep::Dismiss(node, member) => {
-            let distrust = shared.read(|state| cluster.distrust_authority(state));
+            let distrust = cluster.distrust_authority();
             let distrust = distrust.filter(|_| !is_arbiter(node));
             let commands = distrust
                 .into_iter()

@@ -11,14 +11,17 @@ use super::{
     log::decode,
     machine::{LocalProposer, StateMachine},
     meta::log_id,
+    migration::inspect,
     types::{LogEntry, LogId, NodeId, RaftNode},
     window::ProposalWindow,
 };
 use crate::{ReplicaConfig, context::ReplicaContext};
+use evergate_catalog::log;
 use evergate_model::UnixMillis;
 use evergate_state::State;
 use evergate_store::{
-    Generation, KeyRing, Meta, OpenedStore, Storage, Store, StoreError, seal::Sealer,
+    Generation, KEPT, KeyRing, Meta, OpenedStore, Storage, Store, StoreError, Successor,
+    seal::Sealer,
 };
 use futures::stream;
 use openraft::{Membership, StoredMembership, storage::RaftStateMachine};
@@ -30,6 +33,9 @@ pub struct OfflineStore {
     machine: StateMachine,
     shared: Arc<ReplicaContext>,
     last: Option<LogId>,
+    storage: Storage,
+    /// The learners with which a new generation begins.
+    learners: BTreeMap<NodeId, RaftNode>,
 }
 
 /// Initial contents of a new generation.
@@ -49,13 +55,24 @@ impl OfflineStore {
     /// # Errors
     /// If the store is in use by a process, is damaged, or is sealed with another key.
     pub async fn open(storage: &Storage, ring: &KeyRing) -> Result<Self, JoinError> {
-        let mut opened = storage.open()?;
+        Self::load(storage.open()?, storage, ring).await
+    }
+
+    /// Like [`Self::open`], for a storage that is open already.
+    pub(super) async fn load(
+        mut opened: OpenedStore,
+        storage: &Storage,
+        ring: &KeyRing,
+    ) -> Result<Self, JoinError> {
+        let migration = inspect(&opened, ring).and_then(|found| found.migration);
         let entries = std::mem::take(&mut opened.entries);
         let purged = opened.store.meta().purged.map(log_id);
-        let shared = Arc::new(ReplicaContext::new(&ReplicaConfig::new(
-            ring.clone(),
-            || UnixMillis(0),
-        )));
+        let mut shared = ReplicaContext::new(&ReplicaConfig::new(ring.clone(), || UnixMillis(0)));
+        if let Some(migration) = migration {
+            shared.migration = Some(migration);
+            shared.apply = Arc::new(move |state, entry, term| migration.replay(state, entry, term));
+        }
+        let shared = Arc::new(shared);
         let sealer = || Sealer::new(ring.clone());
         let nobody = LocalProposer {
             member: 0,
@@ -76,6 +93,8 @@ impl OfflineStore {
             machine,
             shared,
             last: last.max(purged),
+            storage: storage.clone(),
+            learners: BTreeMap::new(),
         })
     }
 
@@ -124,6 +143,49 @@ impl OfflineStore {
         self.shared.read(read)
     }
 
+    /// Whether the state is from a release before 0.2.0, and so needs [`Self::migrate`].
+    pub fn needs_migration(&self) -> bool {
+        self.shared.migration.is_some()
+    }
+
+    /// Starts a generation with all of an old release's state but its SAs, and with `own` as the
+    /// only voter. The other members can rejoin it. The old files are kept.
+    ///
+    /// # Errors
+    /// If the state needs no migration, or the disk cannot be written. The call can then be
+    /// repeated.
+    pub async fn migrate(self, generation: Generation, own: &RaftNode) -> Result<(), JoinError> {
+        let (Some(migration), Storage::Directory(dir)) = (self.shared.migration, &self.storage)
+        else {
+            return Err(JoinError::Config("there is nothing to migrate".into()));
+        };
+        let membership = self.machine.membership();
+        let stays = |(id, node): &(&NodeId, &RaftNode)| {
+            node.name != own.name && self.read(|state| state.dismissed(**id).is_none())
+        };
+        let others = membership.nodes().filter(stays);
+        let others: BTreeMap<NodeId, RaftNode> = others.map(|(id, n)| (*id, n.clone())).collect();
+        let voters = membership.voter_ids().filter_map(|id| others.get(&id));
+        let voters: Vec<(&str, &str)> = voters.map(|n| (&*n.name, &*n.address)).collect();
+        let seed = NewGeneration {
+            generation,
+            state: self.read(|state| migration.finish(state, &voters)),
+            member: own.clone(),
+        };
+        let successor = Successor::begin(dir)?;
+        let mut new = Self::open(&Storage::Directory(successor.path()), &self.shared.ring).await?;
+        new.learners = others;
+        new.start_generation(&seed)?;
+        successor.commit()?;
+        log!(
+            StateMigrated,
+            "the state is migrated to {}, without its SAs; the former state is kept in {}",
+            seed.state.format_version(),
+            dir.join(KEPT).display()
+        );
+        Ok(())
+    }
+
     /// Starts the new generation on this disk, replacing its contents.
     ///
     /// # Errors
@@ -161,7 +223,8 @@ impl OfflineStore {
             last_index.map_or(0, |index| index + 1),
         );
         let node = new_node()?;
-        let nodes = BTreeMap::from([(node, new_generation.member.clone())]);
+        let mut nodes = std::mem::take(&mut self.learners);
+        nodes.insert(node, new_generation.member.clone());
         let members = Membership::new(vec![[node].into()], nodes)
             .map_err(|e| JoinError::Config(e.to_string()))?;
         let members = StoredMembership::new(Some(log_id(at)), members);

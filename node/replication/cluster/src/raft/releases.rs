@@ -14,7 +14,7 @@ pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// The program that a member runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
-    /// Its version number, such as `0.1.0`.
+    /// Its version number, such as `0.3.0`.
     pub number: String,
     /// The highest version of the replicated format that it supports.
     pub format_version: FormatVersion,

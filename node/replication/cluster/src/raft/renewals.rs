@@ -5,7 +5,7 @@
 //! made just before it is sent, and the leader passes it to the handler of all lease requests.
 //!
 //! Nothing depends on this transport. A refusal is not sent back, and a member that gets no grant
-//! calls [`Cluster::renew_leases`]. Release 0.1.0 makes no offer, and ignores offers.
+//! calls [`Cluster::renew_leases`].
 
 use super::{
     Cluster,

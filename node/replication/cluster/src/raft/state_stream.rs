@@ -10,9 +10,6 @@ use tonic::{Code, Status};
 /// The reason why a stream was not opened. The texts speak of the other member.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The member's release has no such streams.
-    #[error("it runs an earlier release")]
-    Unsupported,
     /// The member's handler has refused the stream, for this reason.
     #[error("{0}")]
     Refused(String),
@@ -24,7 +21,6 @@ pub enum StreamError {
 impl From<Status> for StreamError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unimplemented => Self::Unsupported,
             Code::InvalidArgument => Self::Refused(status.message().to_owned()),
             _ => Self::Unreachable(status.message().to_owned()),
         }

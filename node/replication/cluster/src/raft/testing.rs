@@ -11,7 +11,7 @@ use super::{
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
-use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
+use crate::{ReplicaConfig, context::ReplicaContext, failure::FailureSignal};
 use evergate_interconnect::{TcpInterconnect, TlsCredentials, enrolment::KeyPin};
 use evergate_model::UnixMillis;
 use evergate_ownership::election::{ElectionTiming, RaftNode};
@@ -34,9 +34,6 @@ pub use super::{
     samples::{Sample, samples},
     types::{ProposalBatch, TypeConfig},
 };
-
-/// The first byte of an unsealed log entry.
-pub const ENTRY_FORMAT: u8 = entry::FORMAT;
 
 /// Maximum number of batches a member has in flight.
 pub const WIDTH: usize = window::WIDTH;

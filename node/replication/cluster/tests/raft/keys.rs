@@ -12,7 +12,7 @@ use evergate_cluster::{
 };
 use evergate_interconnect::TlsCredentials;
 use evergate_model::{KeyDigest, MemberKey};
-use evergate_state::{Command, FormatVersion, Outcome, TokenClaim};
+use evergate_state::{Command, Outcome, TokenClaim};
 use futures::future::join_all;
 use std::time::Duration;
 use tonic::Code;
@@ -35,9 +35,6 @@ impl Keyed {
         let all: [Replica; 3] = Vec::from_iter(all.into_iter().flatten())
             .try_into()
             .unwrap();
-        let raise = Command::RaiseFormatVersion(FormatVersion::SECOND);
-        let raised = within(all[0].propose(vec![raise])).await.unwrap();
-        assert_eq!(raised, [Outcome::Applied]);
         for n in 0..3 {
             keyed.is_listed(n, &all.each_ref()).await;
         }

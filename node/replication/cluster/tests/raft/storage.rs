@@ -3,8 +3,8 @@
 use evergate_cluster::raft::{
     JoinError,
     testing::{
-        ENTRY_FORMAT, LogCloser, LogStore, OpenedLog, ProposalBatch, StateMachine, StoredIdentity,
-        TypeConfig, machine, open_log,
+        LogCloser, LogStore, OpenedLog, ProposalBatch, StateMachine, StoredIdentity, TypeConfig,
+        machine, open_log,
     },
 };
 use evergate_model::UnixMillis;
@@ -272,11 +272,7 @@ impl Proposer {
             number,
             sealed: bytes::Bytes::new(),
         };
-        let entry = evergate_state::Entry {
-            at: UnixMillis(1),
-            commands: vec![],
-        };
-        let plain = postcard::to_stdvec(&(ENTRY_FORMAT, entry)).unwrap();
+        let plain = evergate_state::Entry::head(UnixMillis(1), 0);
         let sealed = self
             .sealer
             .seal(BlobKind::Entry, batch.position(), |out| out.extend(&plain));

@@ -261,7 +261,7 @@ impl Leadership {
     }
 
     /// Notes the results of a process's surveys, and returns whether they need a decision. A
-    /// process that never reports, such as one of release 0.1.0, counts as able to serve.
+    /// process that has not reported counts as able to serve.
     pub fn report(&mut self, owner: &Owner, verdicts: Verdicts) -> bool {
         self.contests.report(owner, verdicts)
     }
@@ -373,15 +373,14 @@ impl Leadership {
 
     /// The command that must follow an assignment of the last decision in the same entry, if the
     /// gateway's owner may go on in holdover. `epoch` is the epoch that ends.
-    pub fn former_owner(&self, state: &State, gateway: GatewayId, epoch: u32) -> Option<Command> {
+    pub fn former_owner(&self, gateway: GatewayId, epoch: u32) -> Option<Command> {
         let owner = self.contests.rival(gateway)?.clone();
         let tenure = Tenure {
             gateway,
             epoch,
             owner,
         };
-        let command = Command::NoteFormerOwner(tenure, self.settings.holdover);
-        (command.format_version() <= state.format_version()).then_some(command)
+        Some(Command::NoteFormerOwner(tenure, self.settings.holdover))
     }
 
     /// Notes the end of an assignment's proposal. If its outcome is not `decided`, it may be

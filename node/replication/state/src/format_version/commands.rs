@@ -2,10 +2,27 @@
 //! compile until it has a version.
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{FormatVersion, policy::Versioned};
+use super::{
+    FormatVersion,
+    policy::{Need, Versioned},
+};
 use crate::{AcmeStep, Command, ConsoleSessionCommand, PeopleCommand, PkiChange, RecordCommand};
 
 impl Command {
+    /// What in this command the oldest format lacks.
+    pub(super) fn needs(&self) -> Need {
+        let version = self.format_version();
+        if version == FormatVersion::SECOND {
+            return None;
+        }
+        let setting = if let Self::ChangePolicy(part) = self {
+            part.patch.needs()
+        } else {
+            None
+        };
+        setting.or_else(|| Some((version, "this".to_owned())))
+    }
+
     /// The format version that introduced this command, or the settings in it.
     pub fn format_version(&self) -> FormatVersion {
         match self {
@@ -60,8 +77,8 @@ impl Command {
             | Self::ConfirmPolicy { .. }
             | Self::RevertPolicy { .. }
             | Self::ClaimToken { .. }
-            | Self::RenewCertificate { .. } => FormatVersion::FIRST,
-            Self::MoveSas { .. }
+            | Self::RenewCertificate { .. }
+            | Self::MoveSas { .. }
             | Self::SetSignInEndpoints { .. }
             | Self::ClaimTokenWithKey { .. }
             | Self::DistrustAuthority { .. }
@@ -70,7 +87,7 @@ impl Command {
             | Self::DeclareCompromise { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
-            Self::ChangePolicy(part) => part.patch.version().max(FormatVersion::SECOND),
+            Self::ChangePolicy(part) => part.patch.version(),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
             Self::ChangePki(_, change) => of_pki(change),
@@ -89,7 +106,7 @@ fn of_acme(step: &AcmeStep) -> FormatVersion {
         | AcmeStep::Challenges { .. }
         | AcmeStep::Listening
         | AcmeStep::Issued { .. }
-        | AcmeStep::Failed { .. } => FormatVersion::FIRST,
+        | AcmeStep::Failed { .. } => FormatVersion::SECOND,
     }
 }
 

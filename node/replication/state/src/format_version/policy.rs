@@ -28,8 +28,8 @@ use std::{
     time::Duration,
 };
 
-/// A version after the first, and the configuration key that needs it.
-type Need = Option<(FormatVersion, String)>;
+/// A version after the oldest, and the configuration key that needs it.
+pub(super) type Need = Option<(FormatVersion, String)>;
 
 /// A part of the policy.
 pub(super) trait Versioned {
@@ -39,7 +39,7 @@ pub(super) trait Versioned {
     /// The version in which this part can be written.
     fn version(&self) -> FormatVersion {
         let needed = self.needs();
-        needed.map_or(FormatVersion::FIRST, |(version, _)| version)
+        needed.map_or(FormatVersion::SECOND, |(version, _)| version)
     }
 }
 
@@ -52,6 +52,10 @@ fn below(table: &str) -> impl Fn((FormatVersion, String)) -> (FormatVersion, Str
 }
 
 /// What a field of a later version needs: that version, unless a part of it needs an even later.
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "format 3 has no setting of its own yet")
+)]
 fn later<T: Versioned + Default + PartialEq>(value: &T, since: FormatVersion, key: &str) -> Need {
     let own = (*value != T::default()).then(|| (since, key.to_owned()));
     own.max(value.needs().map(below(key)))
@@ -116,9 +120,10 @@ structs! {
     Policy {
         connections secrets ppks private_keys acme authorities former_authorities pools interfaces
         retransmit radius gateways users access = ""
-    } since SECOND { alerts algorithms };
-    AlertPolicy {} since SECOND { webhook authorities = "cacert" heartbeat };
-    GatewayConfig[name] { id outer inner forwarded } since SECOND { hook shared };
+        alerts algorithms
+    };
+    AlertPolicy { webhook authorities = "cacert" heartbeat };
+    GatewayConfig[name] { id outer inner forwarded hook shared };
     ForwardedPorts { ike_port nat_port };
     RetransmitPolicy { timeout growth_percent tries };
     TunnelInterface[name] { addresses mtu routes blackholes table exclusive };
@@ -130,7 +135,8 @@ structs! {
         accounting crash_detection message_id_sync window_size keyingtries enable_tcp
         tcp_remote_port mobike return_routability childless unique max_devices redirect
         redirect_in_auth follow_redirects fragmentation fragment_size session_resumption children
-    } since SECOND { access_rules route_all local_users always_up disabled };
+        access_rules route_all local_users always_up disabled
+    };
     IkeProposal { encryption integrity prf groups additional };
     IkeVolume { rekey reauth over rand };
 
@@ -139,7 +145,7 @@ structs! {
         rand_time bytes packets inactivity start_action close_action dpd_action replay_window
         headers marks interface nat = "" priority per_cpu_sas max_per_cpu_sas hw_offload updown
     };
-    ChildNat {} since SECOND { snat netmap };
+    ChildNat { snat netmap };
     EspProposal { encryption integrity groups additional esn responder_only };
     Volume { rekey life rand };
     HeaderPolicy { dscp_out dscp_in ecn df };
@@ -183,7 +189,7 @@ structs! {
     RadiusTls { authorities credential server_name };
     DynamicAuthorization { port clients require_timestamp };
 
-    AccessPolicy {} since SECOND { rules = "access" quotas portal providers = "oidc" };
+    AccessPolicy { rules = "access" quotas portal providers = "oidc" };
     AccessRule[name] { audience = "" to from except expires before_sign_in };
     Quota[name] { audience = "" rate monthly_volume shared };
     Audience { users groups everybody sources };
@@ -309,5 +315,32 @@ impl<K, T: Versioned> Versioned for ChunkedMap<K, T> {
 impl<K, T: Versioned> Versioned for BTreeMap<K, T> {
     fn needs(&self) -> Need {
         self.values().filter_map(T::needs).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Site {
+        name: String,
+        port: u16,
+        is_new: bool,
+    }
+
+    structs! {
+        Site[name] { port } since THIRD { is_new = "new" };
+    }
+
+    #[test]
+    fn a_later_setting_is_named_with_its_version_if_it_is_used() {
+        let site = |is_new| Site {
+            name: "office".into(),
+            port: 500,
+            is_new,
+        };
+        assert_eq!(site(false).version(), FormatVersion::SECOND);
+        let expected = (FormatVersion::THIRD, "office.new".to_owned());
+        assert_eq!(site(true).needs(), Some(expected));
     }
 }

@@ -6,7 +6,7 @@
 //! over.
 
 use super::{AddressLease, AddressLeases, LeaseRequest};
-use crate::{FormatVersion, limits::MAX_CONTESTED, state::State};
+use crate::{limits::MAX_CONTESTED, state::State};
 use evergate_ike::{policy::Unique, sa::PROOF_OF_LIFE};
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
@@ -90,7 +90,7 @@ impl State {
         let families = [request.v4, request.v6].into_iter().flatten();
         let mut chosen = families.filter_map(|wanted| leases.choose(request, wanted));
         let has_address = chosen.any(|address| leases.of(address).is_some());
-        if has_address || self.format_version() < FormatVersion::SECOND {
+        if has_address {
             return Vec::new();
         }
         let mut suspects = self.tunnels_at_limit(older);

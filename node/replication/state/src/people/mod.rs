@@ -91,6 +91,7 @@ pub struct ProviderGrant {
     /// The claim `iat` of the first ID token, in seconds on the provider's clock.
     pub issued_at: u64,
     /// Whether only UserInfo has named the groups. Otherwise an ID token without groups means none.
+    #[serde(default)]
     pub has_groups_from_userinfo: bool,
 }
 
@@ -159,10 +160,11 @@ pub struct Account {
 /// All accounts and devices.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct People {
-    accounts: ChunkedMap<String, Account>,
+    pub(crate) accounts: ChunkedMap<String, Account>,
     pub(crate) devices: ChunkedMap<String, EnrolledDevice>,
     /// The login names of the devices that await approval. They go on waiting if the policy stops
     /// asking for approval.
+    #[serde(default)]
     unapproved: ChunkedMap<String, ()>,
     /// The user of each subject. A removed user's subject stays for as long as the name is barred,
     /// or else the person could return under another e-mail address.

@@ -24,7 +24,7 @@ fn only_what_all_members_can_do_counts() {
         Outcome::Applied
     );
     assert_eq!(state.capabilities(), no_tcp);
-    let kept = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let kept = restored(&state);
     assert_eq!(kept.capabilities(), no_tcp);
     // Announcements from a superseded process are refused.
     apply(&mut state, register("b", 3));
@@ -55,7 +55,7 @@ fn what_only_a_newer_program_can_name_is_kept() {
     let unknown: MemberCapabilities =
         postcard::from_bytes(&postcard::to_stdvec(&(1u32 << 30 | 4)).unwrap()).unwrap();
     apply(&mut state, describe("a", 1, unknown));
-    let kept = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let kept = restored(&state);
     assert_eq!(kept.capabilities(), unknown);
     assert!(unknown.has(MemberCapabilities::TCP) && !unknown.has(MemberCapabilities::IMPLICIT_IV));
 }

@@ -166,7 +166,7 @@ fn failures_cause_a_bounded_pause_that_outlasts_the_owner() {
 
     step(&mut state, failed(DAY, true));
     assert!(entry(&state).account.is_none());
-    let mut state = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let mut state = restored(&state);
     take(&mut state, GW);
     want(&mut state, &["a.test", "b.test"]);
     apply_at(&mut state, MINUTE, Command::nothing());
@@ -254,7 +254,6 @@ fn a_removed_certificate_leaves_backups_at_once_and_the_state_with_the_history()
 #[test]
 fn after_a_compromise_a_certificate_is_ordered_by_a_new_account() {
     let mut state = configured();
-    state.body.format_version = crate::FormatVersion::SECOND;
     for each in [begin(), registered(), issued(90 * DAY, 0), begin()] {
         step(&mut state, each);
     }

@@ -66,7 +66,7 @@ fn kinds_after(state: &State, number: u64) -> Vec<(&'static str, String)> {
 fn numbers_go_on_when_old_events_are_forgotten() {
     let mut state = State::new();
     apply(&mut state, report(MAX_EVENTS + 5));
-    let state = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let state = restored(&state);
     let last = MAX_EVENTS as u64 + 5;
     let first_after = |n| state.events_after(n).next().map(|(number, _)| number);
     assert_eq!(state.last_event(), last);

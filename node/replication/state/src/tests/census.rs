@@ -43,7 +43,7 @@ fn counts_follow_the_records_and_the_pools() {
     assert_eq!(counts.sas, expected);
     assert_eq!(counts.live_children.values().sum::<u32>(), 1);
     assert_eq!(state.leased_from(&narrow), 0);
-    assert_eq!(State::from_snapshot(&state.to_snapshot()).unwrap(), state);
+    assert_eq!(super::restored(&state), state);
 }
 
 #[test]

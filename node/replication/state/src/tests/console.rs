@@ -4,7 +4,7 @@ use super::{administration, apply, apply_at};
 use crate::{
     ApiRole, ApiToken, Command, ConsoleSession, ConsoleSessionCommand,
     ConsoleSessionKind::{self, Code, Person, Token},
-    FormatVersion, MAX_CONSOLE_SESSIONS, MAX_CONSOLE_SESSIONS_EACH, Outcome, Refusal, State,
+    MAX_CONSOLE_SESSIONS, MAX_CONSOLE_SESSIONS_EACH, Outcome, Refusal, State,
 };
 use evergate_model::UnixMillis;
 use std::collections::BTreeSet;
@@ -143,10 +143,7 @@ fn readers_neither_displace_nor_lock_out_an_administrator() {
 #[test]
 fn sessions_are_in_snapshots_but_not_in_the_next_generation() {
     let mut state = State::new();
-    assert_eq!(code().format_version(), FormatVersion::SECOND);
-    let raise = Command::RaiseFormatVersion(FormatVersion::SECOND);
-    apply(&mut state, raise);
     apply(&mut state, code());
-    assert!(has(&State::from_snapshot(&state.to_snapshot()).unwrap(), 1));
+    assert!(has(&super::restored(&state), 1));
     assert!(!has(&state.next_generation(), 1));
 }

@@ -181,7 +181,7 @@ fn who_is_dismissed_is_forgotten_but_its_gateways_wait_for_its_lease() {
         at(&mut state, 6, dismiss(node)).unwrap();
     }
     assert_eq!(state.dismissed(77), None, "the oldest is forgotten");
-    let copy = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let copy = super::restored(&state);
     assert!(copy == state);
 }
 

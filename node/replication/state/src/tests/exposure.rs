@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Compromise, FormatVersion, KeyId, SaKey,
+    Compromise, KeyId, SaKey,
     SecretKind::{self, *},
 };
 use evergate_ike::policy::{self, SharedSecret, User};
@@ -68,7 +68,6 @@ fn set_password(state: &mut State, password: &str) -> Outcome {
 /// A state whose key "a" was "first" in an earlier version.
 fn in_use() -> State {
     let mut state = taken();
-    state.body.format_version = FormatVersion::SECOND;
     set(&mut state, policy(&[("a", "first")]));
     set(&mut state, policy(&[("a", "second")]));
     set_password(&mut state, "of alice");
@@ -124,7 +123,7 @@ fn a_secret_is_listed_until_it_is_replaced() {
     ];
     let all = all.map(|(kind, name)| (kind, name.to_owned()));
     assert_eq!(exposed(&state), all);
-    let restored = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let restored = super::restored(&state);
     assert_eq!(exposed(&restored.next_generation()), all[1..]);
 
     let [old, new] = [1, 2].map(|byte| KeyId([byte; 8]));

@@ -6,7 +6,7 @@
 use super::*;
 use crate::{
     Counters, Enrolment, EnrolmentStage, FormatVersion, KeyId, MemberCapabilities, MemberKeys,
-    MemberPlacement, Usage,
+    MemberPlacement, Migration, SnapshotError, Usage,
 };
 use evergate_ike::policy::{GatewayConfig, RedirectPolicy, SharedSecret};
 use evergate_testkit::frozen::{Sample, check_samples};
@@ -42,9 +42,9 @@ fn begin() -> Vec<Command> {
         Command::AnnounceFormatVersion {
             member: "a".into(),
             incarnation: 1,
-            version: FormatVersion::FIRST,
+            version: FormatVersion(1),
         },
-        Command::RaiseFormatVersion(FormatVersion::FIRST),
+        Command::RaiseFormatVersion(FormatVersion(1)),
         assign(GW, "a", 1, 0),
         Command::SetPolicy {
             author: "root".into(),
@@ -341,37 +341,97 @@ fn after(entries: &[Entry]) -> State {
     state
 }
 
+fn encoded(entry: &Entry, format: FormatVersion) -> Vec<u8> {
+    let mut bytes = Entry::head(entry.at, entry.commands.len());
+    for command in &entry.commands {
+        command.encode(format, &mut bytes).unwrap();
+    }
+    bytes
+}
+
+/// Entries in format 2 as a sample has them: counted, and each without its first byte.
+fn listed(entries: &[Entry]) -> Vec<u8> {
+    let mut bytes = vec![entries.len().try_into().unwrap()];
+    for entry in entries {
+        bytes.extend(&encoded(entry, FormatVersion::SECOND)[1..]);
+    }
+    bytes
+}
+
 #[test]
 fn frozen_samples_are_compatible() {
-    let entries = history();
-    let state = after(&history());
-    assert_eq!(state.format_version(), FormatVersion::FIRST);
-    assert_eq!(state.sas().len(), 3);
-    assert_eq!(state.epoch(GW), 2);
-    assert_eq!(state.policy().secrets[0].secret.expose(), b"a secret");
-    let log = postcard::to_stdvec(&entries).unwrap();
     let second = second_format::history();
     let samples: [Sample; 4] = [
-        ("entries-1", log, |bytes| {
-            postcard::from_bytes::<Vec<Entry>>(bytes).is_ok_and(|read| read == history())
+        ("entries-1", listed(&history()), |bytes| {
+            let migration = Migration::needed_by(Some(&frozen("snapshot-1")), &[], false).unwrap();
+            let is_read = |entry: &Entry| {
+                let read = migration.read_entry(&encoded(entry, FormatVersion::SECOND));
+                read.as_ref() == Ok(entry)
+            };
+            bytes == listed(&history()) && history().iter().all(is_read)
         }),
-        ("snapshot-1", state.to_snapshot(), |bytes| {
-            State::from_snapshot(bytes).is_ok_and(|read| read == after(&history()))
+        // Format 1 is never written again.
+        ("snapshot-1", frozen("snapshot-1"), |bytes| {
+            let mut expected = after(&history());
+            Migration::read_snapshot(bytes).is_ok_and(|read| {
+                // It has no place for these.
+                expected.body.people = read.body.people.clone();
+                read.body == expected.body
+            })
         }),
-        (
-            "entries-2",
-            postcard::to_stdvec(&second).unwrap(),
-            |bytes| {
-                let read = postcard::from_bytes::<Vec<Entry>>(bytes);
-                read.is_ok_and(|read| read == second_format::history())
-            },
-        ),
+        ("entries-2", listed(&second), |bytes| {
+            let entries = second_format::history();
+            let is_read = |entry: &Entry| {
+                let bytes = encoded(entry, FormatVersion::SECOND);
+                Entry::decode(&bytes, FormatVersion::SECOND).as_ref() == Ok(entry)
+            };
+            bytes == listed(&entries) && entries.iter().all(is_read)
+        }),
         ("snapshot-2", after(&second).to_snapshot(), |bytes| {
             let expected = after(&second_format::history());
             State::from_snapshot(bytes).is_ok_and(|read| read == expected)
         }),
     ];
     check_samples("state", &samples).unwrap();
+}
+
+#[test]
+fn format_3_has_every_command_and_every_part_and_the_previous_release_reads_none() {
+    for entries in [history(), second_format::history()] {
+        for entry in &entries {
+            let bytes = encoded(entry, FormatVersion::THIRD);
+            let read = Entry::decode(&bytes, FormatVersion::THIRD);
+            assert_eq!(read.as_ref(), Ok(entry));
+            assert!(Entry::decode(&bytes, FormatVersion::SECOND).is_err());
+        }
+        let state = after(&entries);
+        assert!(restored(&state) == state);
+    }
+}
+
+#[test]
+fn hot_commands_keep_their_positions() {
+    let entries = [history(), second_format::history()].concat();
+    let hot = entries
+        .iter()
+        .flat_map(|e| &e.commands)
+        .filter(|c| c.is_hot());
+    let position = |command| postcard::to_stdvec(command).unwrap()[0];
+    let positions = std::collections::BTreeSet::from_iter(hot.map(position));
+    assert_eq!(
+        positions,
+        [6, 7, 8, 9, 10, 11, 12, 15, 28, 33, 44, 56].into()
+    );
+}
+
+#[test]
+fn a_missing_part_is_empty_and_an_unknown_one_is_named() {
+    let mut bytes = b"EVGS\0\x03\x01\x05clock".to_vec();
+    crate::section::write_named(&UnixMillis(7), &mut bytes).unwrap();
+    assert_eq!(State::from_snapshot(&bytes).unwrap().clock(), UnixMillis(7));
+    bytes[8] = b'f';
+    let unknown = SnapshotError::UnknownPart("flock".into());
+    assert_eq!(State::from_snapshot(&bytes), Err(unknown));
 }
 
 #[test]
@@ -452,27 +512,4 @@ fn each_command_is_in_a_history() {
     let commands = entries.iter().flat_map(|entry| &entry.commands);
     let seen = std::collections::BTreeSet::from_iter(commands.map(known));
     assert_eq!(seen, (0..69).collect());
-}
-
-#[test]
-fn a_later_setting_is_named_with_its_version() {
-    let mut policy = Policy {
-        connections: vec![samples::connection()].into(),
-        ..Policy::default()
-    };
-    assert_eq!(FormatVersion::needed_by(&policy), None);
-    let needs = |policy: &Policy, key: &str| {
-        let needed = FormatVersion::needed_by(policy);
-        assert_eq!(needed, Some((FormatVersion::SECOND, key.to_owned())));
-    };
-    let connection = &mut policy.connections[0];
-    connection.name = "office".into();
-    connection.children = vec![samples::child_config()];
-    let child = &mut connection.children[0];
-    child.name = "lan".into();
-    let network = "10.1.0.0/16".parse().unwrap();
-    child.nat.netmap.insert(network, network);
-    needs(&policy, "connections.office.children.lan.netmap");
-    policy.connections[0].route_all = true;
-    needs(&policy, "connections.office.route_all");
 }

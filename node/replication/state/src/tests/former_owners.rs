@@ -1,7 +1,7 @@
 //! A former owner is remembered for as long as it may forward.
 
 use super::*;
-use crate::{FormatVersion, Owner, Tenure};
+use crate::{Owner, Tenure};
 use std::time::Duration;
 
 /// Gives the first owner of [`GW`] a holdover of this many seconds.
@@ -20,7 +20,6 @@ fn note(seconds: u64) -> Command {
 
 fn taken_over() -> State {
     let mut state = taken();
-    state.body.format_version = FormatVersion::SECOND;
     apply(&mut state, note(60));
     assert!(
         !state.has_former_owner(GW, UnixMillis(0)),
@@ -29,7 +28,7 @@ fn taken_over() -> State {
     for command in [register("b", 2), assign(GW, "b", 2, 1), note(60)] {
         apply(&mut state, command);
     }
-    State::from_snapshot(&state.to_snapshot()).unwrap()
+    restored(&state)
 }
 
 #[test]

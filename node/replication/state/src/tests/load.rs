@@ -60,5 +60,5 @@ fn only_established_sas_are_counted() {
     assert_eq!(state.established(GW), 1);
     apply(&mut state, put(1, vec![closed(1, 3)]));
     assert_eq!(state.established(GW), 0);
-    assert_eq!(State::from_snapshot(&state.to_snapshot()).unwrap(), state);
+    assert_eq!(restored(&state), state);
 }

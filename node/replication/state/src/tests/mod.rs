@@ -37,7 +37,7 @@ mod users;
 mod versions;
 mod widening;
 
-use crate::{Command, Entry, LeaseTerms, Outcome, SecretPurpose, State};
+use crate::{Command, Entry, FormatVersion, LeaseTerms, Outcome, SecretPurpose, State};
 use evergate_ike::{
     crypto::{IkeKeys, IkeSuite},
     identity::Identity,
@@ -65,6 +65,31 @@ fn apply_at(state: &mut State, at: u64, command: Command) -> Outcome {
     });
     assert_eq!(outcomes.len(), 1);
     outcomes.remove(0)
+}
+
+/// A state after a snapshot, which must give the same in its own format and in the latest.
+fn restored(state: &State) -> State {
+    let read = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let mut latest = state.clone();
+    latest.body.format_version = FormatVersion::LATEST;
+    let mut latest = State::from_snapshot(&latest.to_snapshot()).unwrap();
+    latest.body.format_version = read.format_version();
+    assert!(latest == read);
+    read
+}
+
+/// A sample of this crate that release 0.2.0 has frozen.
+pub(crate) fn frozen(name: &str) -> Vec<u8> {
+    let samples = evergate_testkit::frozen::root().join("0.2.0/samples/state");
+    std::fs::read(samples.join(name).with_extension("bin")).unwrap()
+}
+
+pub(crate) fn announce(member: &str, incarnation: u128, version: u16) -> Command {
+    Command::AnnounceFormatVersion {
+        member: member.into(),
+        incarnation,
+        version: FormatVersion(version),
+    }
 }
 
 fn register(member: &str, incarnation: u128) -> Command {

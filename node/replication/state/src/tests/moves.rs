@@ -93,7 +93,7 @@ fn an_sa_moves_with_all_that_belongs_to_it() {
     assert_eq!(state.session((SIBLING, SA)).unwrap().traffic.bytes_in, 900);
     assert!(state.changed_since(changes).unwrap().eq([SA]));
     assert_eq!([0, 1].map(|n| state.moved_since(n).count()), [1, 0]);
-    assert_eq!(State::from_snapshot(&state.to_snapshot()).unwrap(), state);
+    assert_eq!(restored(&state), state);
 
     let extend = Command::ExtendReservations {
         gateway: GW,

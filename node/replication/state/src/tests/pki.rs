@@ -1,7 +1,7 @@
 //! The users' CA in the state.
 
 use super::*;
-use crate::{CertifiedKey, FormatVersion, Issuer, PkiChange, Refusal};
+use crate::{CertifiedKey, Issuer, PkiChange, Refusal};
 
 /// Adds a CA to this revision.
 pub(super) fn add(revision: u8) -> Command {
@@ -19,7 +19,6 @@ pub(super) fn add(revision: u8) -> Command {
 #[test]
 fn a_ca_has_one_successor_and_outlasts_snapshots_and_generations() {
     let mut state = State::new();
-    state.body.format_version = FormatVersion::SECOND;
     assert_eq!(apply(&mut state, add(0)), Outcome::Applied);
     assert_eq!(
         apply(&mut state, add(0)),
@@ -37,7 +36,7 @@ fn a_ca_has_one_successor_and_outlasts_snapshots_and_generations() {
     assert_eq!(state.pki().retired, [[0]]);
     apply_at(&mut state, 5, Command::NoteBackup(UnixMillis(100)));
 
-    let read = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let read = restored(&state);
     let age = |state: &State, date| {
         state
             .backup_age(UnixMillis(7), UnixMillis(date))

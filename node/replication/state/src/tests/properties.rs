@@ -405,7 +405,7 @@ proptest! {
             check_index(&state);
             reserved.watch(&state);
             if n == restart {
-                twin = State::from_snapshot(&twin.to_snapshot()).unwrap();
+                twin = restored(&twin);
             }
         }
         prop_assert!(state == twin);

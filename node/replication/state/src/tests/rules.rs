@@ -530,7 +530,7 @@ fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
         apply(&mut state, report(1, 2, 900)),
         Outcome::Refused(Refusal::StaleEpoch { .. })
     ));
-    let again = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let again = restored(&state);
     assert_eq!(again.ike_usage(SaId(2)), known);
     apply(&mut state, put(2, vec![closed(2, 2)]));
     assert_eq!(state.ike_usage(SaId(2)).all, bytes(0));
@@ -580,7 +580,7 @@ fn a_policy_on_trial_is_either_confirmed_or_rolled_back() {
         let mut state = State::new();
         for command in [set(0, "a")].into_iter().chain(commands) {
             apply(&mut state, command);
-            state = State::from_snapshot(&state.to_snapshot()).unwrap();
+            state = restored(&state);
         }
         assert_eq!(
             (state.policy(), state.policy_trial()),
@@ -638,27 +638,32 @@ fn what_is_no_snapshot_is_refused() {
             vec![established(1, 1, "p", vec![child(1000, false)], vec![])],
         ),
     );
-    let whole = state.to_snapshot();
-    assert_eq!(State::from_snapshot(&whole), Ok(state));
+    for format in [FormatVersion::SECOND, FormatVersion::THIRD] {
+        state.body.format_version = format;
+        let whole = state.to_snapshot();
+        assert_eq!(State::from_snapshot(&whole).as_ref(), Ok(&state));
+        only_the_whole_is_read(&whole);
+    }
+}
+
+fn only_the_whole_is_read(whole: &[u8]) {
     for n in 0..whole.len() {
         assert!(State::from_snapshot(&whole[..n]).is_err(), "{n} bytes");
     }
-    assert!(State::from_snapshot(&[whole.as_slice(), &[0]].concat()).is_err());
+    assert!(State::from_snapshot(&[whole, &[0]].concat()).is_err());
     assert_eq!(
         State::from_snapshot(b"something"),
         Err(SnapshotError::NotASnapshot)
     );
-    let mut newer = whole.clone();
+    let mut newer = whole.to_vec();
     newer[5] = 200;
     assert_eq!(
         State::from_snapshot(&newer),
-        Err(SnapshotError::UnknownFormatVersion(crate::FormatVersion(
-            200
-        )))
+        Err(SnapshotError::UnknownFormatVersion(FormatVersion(200)))
     );
     // Any flipped byte gives an error or a state, never a panic.
     for n in 0..whole.len() {
-        let mut damaged = whole.clone();
+        let mut damaged = whole.to_vec();
         damaged[n] ^= 0xff;
         let _ = State::from_snapshot(&damaged);
     }

@@ -124,7 +124,7 @@ fn begin() -> Vec<Command> {
             author: "root".into(),
             confirm_within,
         };
-        commands.extend(proposal.commands(FormatVersion::SECOND, 77 + expected));
+        commands.extend(proposal.commands(77 + expected));
     }
     commands
 }

@@ -23,7 +23,7 @@ fn a_secret_is_due_by_the_replicated_time_and_outlasts_its_period() {
     for serial in 0..3 {
         apply_at(&mut state, 1_000, rotate(Cookies, serial.into(), serial));
     }
-    let state = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let state = restored(&state);
     assert_eq!(valid(&state, Cookies), [2, 1]);
     assert!(!state.secrets().is_due(Cookies, UnixMillis(600_999)));
     assert!(state.secrets().is_due(Cookies, UnixMillis(601_000)));

@@ -126,7 +126,7 @@ fn a_session_outlasts_rekeys_and_takeovers() {
     assert_eq!((session.sa, session.stage), (SaId(3), SessionStage::Live));
     assert_eq!((session.started.0, session.traffic.bytes_in), (1000, 500));
     assert_eq!(state.sessions().count(), 1);
-    assert!(State::from_snapshot(&state.to_snapshot()).unwrap() == state);
+    assert!(restored(&state) == state);
 }
 
 #[test]

@@ -50,8 +50,13 @@ fn proposal(state: &State, after: Policy) -> PolicyProposal {
 
 /// The commands as other members get them.
 fn commands(state: &State, proposal: PolicyProposal, change: u64) -> Vec<Command> {
-    let own = proposal.commands(state.format_version(), change);
-    postcard::from_bytes(&postcard::to_stdvec(&own).unwrap()).unwrap()
+    let own = proposal.commands(change);
+    let mut bytes = crate::Entry::head(state.clock(), own.len());
+    for command in own {
+        command.encode(state.format_version(), &mut bytes).unwrap();
+    }
+    let entry = crate::Entry::decode(&bytes, FormatVersion::LATEST);
+    entry.unwrap().commands
 }
 
 fn parts(state: &State, after: Policy, change: u64) -> Vec<Command> {
@@ -108,7 +113,7 @@ fn a_large_change_takes_effect_with_its_last_part_also_after_a_snapshot() {
     for part in all {
         commit(&mut state, vec![part]);
         assert_eq!(**state.policy(), sites(0..3));
-        let restored = State::from_snapshot(&state.to_snapshot()).unwrap();
+        let restored = super::restored(&state);
         assert!(restored == state);
         state = restored;
     }
@@ -179,12 +184,4 @@ fn a_snapshot_keeps_the_history_and_the_fallback_of_a_trial() {
     assert!(restored == state && restored.to_snapshot() == snapshot);
     commit(&mut restored, vec![Command::RevertPolicy(13)]);
     assert_eq!(**restored.policy(), sites(0..10));
-}
-
-#[test]
-fn the_first_format_gets_the_whole_policy() {
-    let all = parts(&State::new(), sites(0..MANY), 1);
-    assert!(matches!(all[..], [Command::SetPolicy { .. }]));
-    let part = parts(&new_cluster(), sites(0..1), 0).remove(0);
-    assert_eq!(part.format_version(), FormatVersion::SECOND);
 }

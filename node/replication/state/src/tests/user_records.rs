@@ -1,20 +1,10 @@
 //! Expiry, last login, monthly volume and the history of addresses.
 
 use super::*;
-use crate::{FormatVersion, RecordCommand, Refusal, user_records::end_of_month};
+use crate::{RecordCommand, Refusal, user_records::end_of_month};
 use evergate_ike::policy::{Audience, Bucket, Quota, User};
 
 const DAY: u64 = 86_400_000;
-
-fn upgrade(state: &mut State) {
-    let announce = Command::AnnounceFormatVersion {
-        member: "a".into(),
-        incarnation: 1,
-        version: FormatVersion::SECOND,
-    };
-    apply(state, announce);
-    apply(state, Command::RaiseFormatVersion(FormatVersion::SECOND));
-}
 
 fn quota() -> Quota {
     Quota {
@@ -28,7 +18,6 @@ fn quota() -> Quota {
 
 pub(super) fn upgraded() -> State {
     let mut state = taken();
-    upgrade(&mut state);
     let mut policy = Policy::default();
     policy.access.quotas.push(quota());
     policy.users.insert("alice".into(), User::default());
@@ -79,7 +68,7 @@ fn a_user_is_barred_by_the_first_entry_after_the_date() {
     apply(&mut state, expire("alice", Some(5000)));
     // The cluster was down for three seconds.
     apply(&mut state, calendar::set_offset(3000, 0));
-    let mut state = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let mut state = restored(&state);
     assert_eq!(state.next_expiry(), Some(UnixMillis(2000)));
     let version = state.users_version();
     apply_at(&mut state, 1999, Command::nothing());
@@ -202,18 +191,6 @@ fn the_records_tell_a_namesake_from_the_user() {
     apply_at(&mut state, 1000, tunnel(1, "alice", 1000));
     assert_eq!(holdings(&state), [(&namesake[..], 1000, None)]);
     assert_eq!(state.last_login("alice"), None);
-}
-
-#[test]
-fn the_history_begins_with_the_second_format() {
-    let mut state = taken();
-    set_pools(&mut state, vec![]);
-    apply_at(&mut state, 1000, tunnel(1, "alice", 1000));
-    assert!(holdings(&state).is_empty());
-    apply_at(&mut state, 2000, Command::nothing());
-    upgrade(&mut state);
-    assert_eq!(holdings(&state), [("alice", 2000, None)]);
-    assert_eq!(state.holdings_complete_since(), UnixMillis(2000));
 }
 
 #[test]

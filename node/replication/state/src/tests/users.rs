@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Bar, Refusal,
-    limits::{MAX_REMOVED_USERS, MAX_USERS, MAX_USERS_OF_FIRST_FORMAT},
+    limits::{MAX_REMOVED_USERS, MAX_USERS},
 };
 use evergate_ike::policy::User;
 
@@ -73,12 +73,6 @@ fn a_user_of_the_policy_hides_one_that_was_added() {
 fn users_are_limited_but_can_still_be_changed() {
     let mut state = State::default();
     let users = |count| (0..count).map(|n| (n.to_string(), user("a"))).collect();
-    state.body.format_version = crate::FormatVersion::FIRST;
-    state.body.users = users(MAX_USERS_OF_FIRST_FORMAT);
-    let not_yet = Outcome::Refused(Refusal::Limit("users before the upgrade is finalised"));
-    assert_eq!(set(&mut state, "bob", None, Some("a")), not_yet);
-    state.body.format_version = crate::FormatVersion::SECOND;
-    assert_eq!(set(&mut state, "bob", None, Some("a")), Outcome::Applied);
     state.body.users = users(MAX_USERS);
     let full = Outcome::Refused(Refusal::Limit("users"));
     assert_eq!(set(&mut state, "carol", None, Some("a")), full);
@@ -107,7 +101,7 @@ fn a_removed_user_stays_barred_until_it_is_added_again() {
     set(&mut state, "added", Some("a"), None);
     set(&mut state, "unknown", None, None);
     configure(&mut state, &[]);
-    let restored = State::from_snapshot(&state.to_snapshot()).unwrap();
+    let restored = super::restored(&state);
     let mut state = restored.next_generation();
     let names = ["added", "configured", "hidden", "unknown"];
     assert!(state.users_after(None).map(|(name, _)| name).eq(names));

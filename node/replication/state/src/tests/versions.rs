@@ -3,14 +3,6 @@
 use super::*;
 use crate::{FormatVersion, Refusal};
 
-fn announce(member: &str, incarnation: u128, version: u16) -> Command {
-    Command::AnnounceFormatVersion {
-        member: member.into(),
-        incarnation,
-        version: FormatVersion(version),
-    }
-}
-
 fn raise(state: &mut State, version: u16) -> Outcome {
     apply(state, Command::RaiseFormatVersion(FormatVersion(version)))
 }
@@ -34,14 +26,14 @@ fn the_version_rises_on_request_if_all_members_support_it() {
     for (member, incarnation) in [("a", 1), ("b", 2), ("c", 3)] {
         apply(&mut state, register(member, incarnation));
     }
-    apply(&mut state, announce("a", 1, 3));
-    assert_eq!(raise(&mut state, 2), unsupported(2, &["b", "c"]));
-    apply(&mut state, announce("b", 2, 2));
-    apply(&mut state, announce("c", 3, 3));
-    assert_eq!(state.format_version(), FormatVersion(1));
+    apply(&mut state, announce("a", 1, 4));
+    assert_eq!(raise(&mut state, 3), unsupported(3, &["b", "c"]));
+    apply(&mut state, announce("b", 2, 3));
+    apply(&mut state, announce("c", 3, 4));
+    assert_eq!(state.format_version(), FormatVersion(2));
     // A new process may be the earlier release again.
     apply(&mut state, register("b", 5));
-    assert_eq!(raise(&mut state, 2), unsupported(2, &["b"]));
+    assert_eq!(raise(&mut state, 3), unsupported(3, &["b"]));
     assert_eq!(
         apply(&mut state, announce("b", 2, 9)),
         Outcome::Refused(Refusal::Superseded("b".into()))
@@ -51,10 +43,10 @@ fn the_version_rises_on_request_if_all_members_support_it() {
         incarnation: 5,
     };
     apply(&mut state, removal);
-    assert_eq!(state.format_version(), FormatVersion(1));
-    for version in [3, 3, 2] {
+    assert_eq!(state.format_version(), FormatVersion(2));
+    for version in [4, 4, 3] {
         assert_eq!(raise(&mut state, version), Outcome::Applied);
-        assert_eq!(state.format_version(), FormatVersion(3));
+        assert_eq!(state.format_version(), FormatVersion(4));
     }
 }
 

@@ -164,31 +164,7 @@ impl MetaFile {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(io()(e)),
         };
-        let mut best: Option<(u64, Meta)> = None;
-        let mut other_format = None;
-        for slot in 0..2 {
-            let mut bytes = [0; LEN];
-            if file.read_exact_at(&mut bytes, slot * SLOT).is_err() {
-                continue;
-            }
-            other_format = other_format.or_else(|| format(&bytes));
-            if let Some(read) = decode(&bytes)
-                && read.0 % 2 == slot
-                && best.is_none_or(|(s, _)| s < read.0)
-            {
-                best = Some(read);
-            }
-        }
-        let (sequence, meta) = best.ok_or_else(|| match other_format {
-            Some(format) => StoreError::Format {
-                path: path.to_owned(),
-                format,
-            },
-            None => StoreError::Damaged {
-                path: path.to_owned(),
-                what: "both of its copies are corrupt".into(),
-            },
-        })?;
+        let (sequence, meta) = latest(&file, path)?;
         let mut opened = Self {
             file,
             path: path.to_owned(),
@@ -243,6 +219,44 @@ impl MetaFile {
         }
         Ok(())
     }
+}
+
+/// Reads the file without writing or locking it; `None` if there is none.
+pub(super) fn read(path: &Path) -> Result<Option<Meta>, StoreError> {
+    match fs::File::open(path) {
+        Ok(file) => latest(&file, path).map(|(_, meta)| Some(meta)),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(StoreError::io(path)(e)),
+    }
+}
+
+/// The sequence number and the content of the later intact slot.
+fn latest(file: &fs::File, path: &Path) -> Result<(u64, Meta), StoreError> {
+    let mut best: Option<(u64, Meta)> = None;
+    let mut other_format = None;
+    for slot in 0..2 {
+        let mut bytes = [0; LEN];
+        if file.read_exact_at(&mut bytes, slot * SLOT).is_err() {
+            continue;
+        }
+        other_format = other_format.or_else(|| format(&bytes));
+        if let Some(read) = decode(&bytes)
+            && read.0 % 2 == slot
+            && best.is_none_or(|(s, _)| s < read.0)
+        {
+            best = Some(read);
+        }
+    }
+    best.ok_or_else(|| match other_format {
+        Some(format) => StoreError::Format {
+            path: path.to_owned(),
+            format,
+        },
+        None => StoreError::Damaged {
+            path: path.to_owned(),
+            what: "both of its copies are corrupt".into(),
+        },
+    })
 }
 
 fn encode(sequence: u64, meta: &Meta) -> Vec<u8> {

@@ -7,12 +7,16 @@
 mod database;
 mod memory;
 mod meta;
+mod peek;
 mod replacement;
 mod sled;
 mod snapshot_file;
+mod successor;
 
 pub use memory::{Disk, WritePhase};
 pub use meta::Meta;
+pub use peek::{Peeked, peek};
+pub use successor::{KEPT, Successor};
 
 use std::{
     fmt, fs, io,
@@ -111,7 +115,7 @@ impl Storage {
     /// If the storage is in use, unusable, damaged or missing data.
     pub fn open(&self) -> Result<OpenedStore, StoreError> {
         match self {
-            Self::Directory(dir) => sled::open(dir),
+            Self::Directory(dir) => successor::finish(dir).and_then(|()| sled::open(dir)),
             Self::Memory(disk) => disk.open(),
             Self::Other(backend) => backend.open(),
         }
@@ -152,9 +156,8 @@ pub enum StoreError {
     InUse(PathBuf),
     /// Another version of the program wrote the file.
     #[error(
-        "{path} was written by another version of the program, in a format that this one does not \
-         know ({format}): move the directory away; a cluster member then rejoins, and the peers \
-         of a standalone member set up new tunnels"
+        "{path} is in version {format}, which this release does not know: install the release that \
+         wrote it"
     )]
     Format {
         /// The file.

@@ -22,6 +22,18 @@ impl SnapshotDir {
         self.0.join(format!("{PREFIX}{number:020}"))
     }
 
+    /// The numbers of the snapshots, ascending.
+    pub(super) fn numbers(&self) -> Result<Vec<u64>, StoreError> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(&self.0).map_err(StoreError::io(&self.0))? {
+            let name = entry.map_err(StoreError::io(&self.0))?.file_name();
+            let number = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
+            found.extend(number.and_then(|number| number.parse::<u64>().ok()));
+        }
+        found.sort_unstable();
+        Ok(found)
+    }
+
     fn write_file(&self, path: &Path, number: u64, bytes: &[u8]) -> io::Result<()> {
         let unfinished = self.0.join(UNFINISHED);
         let mut file = fs::OpenOptions::new()
@@ -50,19 +62,11 @@ impl SnapshotStore for SnapshotDir {
 
     /// Also removes a file left half-written by a crash.
     fn list(&self) -> Result<Vec<u64>, StoreError> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.0).map_err(StoreError::io(&self.0))? {
-            let entry = entry.map_err(StoreError::io(&self.0))?;
-            let name = entry.file_name();
-            let Some(name) = name.to_str() else { continue };
-            if name == UNFINISHED {
-                fs::remove_file(entry.path()).map_err(StoreError::io(&entry.path()))?;
-            } else if let Some(number) = name.strip_prefix(PREFIX).and_then(|n| n.parse().ok()) {
-                found.push(number);
-            }
+        let unfinished = self.0.join(UNFINISHED);
+        if unfinished.exists() {
+            fs::remove_file(&unfinished).map_err(StoreError::io(&unfinished))?;
         }
-        found.sort_unstable();
-        Ok(found)
+        self.numbers()
     }
 
     fn read(&self, number: u64) -> Result<Vec<u8>, StoreError> {

@@ -24,8 +24,7 @@ fn step(text: &str, command: impl ToString, is_done: Option<bool>) -> Step {
 /// What the cluster forgets of a host with its removal, so that the page's address has to keep it.
 #[derive(Clone, Copy)]
 struct OldHost<'a> {
-    /// A new host may get its name, but never its key. Empty until an upgrade from 0.1.0 is
-    /// finalised.
+    /// A new host may get its name, but never its key.
     key: &'a str,
     is_arbiter: bool,
 }

@@ -8,7 +8,6 @@ use super::{
     vote_held,
 };
 use crate::{
-    entry,
     plaintext::Plaintext,
     raft::{
         CopyKind,
@@ -38,7 +37,7 @@ use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,
 };
-use evergate_state::{FormatVersion, State};
+use evergate_state::{Entry, FormatVersion, State};
 use evergate_store::{
     Generation, KeyRing,
     seal::{BlobKind, Sealer},
@@ -231,7 +230,7 @@ impl RpcHandler {
             .lock()
             .open(BlobKind::Entry, batch.position(), &mut blob.0);
         let understood = long_work::run(batch.sealed.len() >= LARGE_ENTRY, || {
-            plain.map(|plain| entry::decode(plain, self.format_version).is_some())
+            plain.map(|plain| Entry::decode(plain, self.format_version).is_ok())
         });
         match understood {
             Ok(true) => Ok(batch),

@@ -140,15 +140,7 @@ async fn page(visit: Visit, Path(name): Path<String>) -> Page {
     let request = GetPersonRequest { name: name.clone() };
     let account = match one(visit.api().get_person(request)).await {
         Ok(account) => Some(account),
-        // A member of an earlier release does not have the call.
-        Err(status)
-            if matches!(
-                status.code(),
-                Code::NotFound | Code::FailedPrecondition | Code::Unimplemented
-            ) =>
-        {
-            None
-        }
+        Err(status) if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) => None,
         Err(status) => return Err(status.into()),
     };
     let request = ListAddressHistoryRequest {

@@ -1,0 +1,265 @@
+//! Takes a state directory of a release before 0.2.0 across, or refuses to start from it.
+//!
+//! One member's copy becomes the first snapshot of a new generation: by itself if there is no other
+//! member, and otherwise by `evergate recover`. That generation lists the other members as
+//! learners. Each of them finds that out when it starts, sets its own copy aside, and rejoins like
+//! a member that has lost its disk. [`Migration`] knows the old formats.
+
+use super::{
+    JoinConfig, JoinError, OfflineStore, RaftConfig,
+    bootstrap::key_check,
+    config::InterconnectSource,
+    generation_guard::{OwnGeneration, from_proto, others},
+    lease_heartbeat::LeaseHeartbeats,
+    log::decode,
+    machine::split_header,
+    measurements::Measurements,
+    member::open_transport,
+    member_list::{KnownMembers, MemberList},
+    rollback,
+    transport::{self, MemberClients},
+    types::{Membership, SnapshotMeta, is_arbiter},
+};
+use crate::plaintext::Plaintext;
+use bytes::Bytes;
+use evergate_catalog::log;
+use evergate_files::{Readers, write_anew};
+use evergate_model::UnixMillis;
+use evergate_proto::cluster::HelloRequest;
+use evergate_state::{FormatVersion, Migration, SnapshotError, State};
+use evergate_store::{
+    Generation, KEPT, KeyRing, OpenedStore, Peeked, Storage, Successor, peek,
+    seal::{BlobKind, Sealer},
+};
+use futures::future::join_all;
+use openraft::{EntryPayload, StoredMembership};
+use std::{
+    fs, io,
+    path::Path,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+use tokio::{runtime::Handle, sync::watch};
+
+/// The file with the other members' addresses, from the time when a member sets its copy aside
+/// until it has rejoined. A founder's configuration names none, and would found another cluster.
+const CONTACTS: &str = "rejoin";
+
+/// What a store has, as far as that can be told without applying its log.
+#[derive(Default)]
+pub(super) struct Inspection {
+    pub(super) migration: Option<Migration>,
+    membership: Membership,
+}
+
+/// Looks at a store. Whatever is damaged is left for the caller to find, and to explain.
+pub(super) fn inspect(opened: &OpenedStore, ring: &KeyRing) -> Option<Inspection> {
+    let is_keyless = is_arbiter(opened.store.meta().node);
+    let mut sealer = Sealer::new(ring.clone()).ok()?;
+    let mut described = SnapshotMeta::default();
+    let mut snapshot = None;
+    if let Some(number) = opened.snapshots.list().ok()?.pop() {
+        let mut blob = Plaintext(opened.snapshots.read(number).ok()?);
+        if is_keyless {
+            (described, _) = postcard::take_from_bytes(&blob.0).ok()?;
+        } else {
+            let plain = sealer.open(BlobKind::Snapshot, number, &mut blob.0).ok()?;
+            let (header, state) = split_header(plain).ok()?;
+            described = header.meta();
+            snapshot = Migration::is_needed_by(state).then(|| Plaintext(state.to_vec()));
+            if snapshot.is_none() {
+                let membership = described.last_membership;
+                return Some(Inspection {
+                    membership,
+                    migration: None,
+                });
+            }
+        }
+    }
+    let mut membership = described.last_membership;
+    let mut entries = Vec::new();
+    for (index, bytes) in &opened.entries {
+        let entry = decode(*index, bytes)?;
+        match entry.payload {
+            _ if Some(entry.log_id) <= described.last_log_id => {}
+            EntryPayload::Membership(new) => {
+                membership = StoredMembership::new(Some(entry.log_id), new);
+            }
+            EntryPayload::Normal(batch) if !is_keyless => {
+                let mut blob = Plaintext(batch.sealed.to_vec());
+                let plain = sealer.open(BlobKind::Entry, batch.position(), &mut blob.0);
+                entries.push(Plaintext(plain.ok()?.to_vec()));
+            }
+            EntryPayload::Normal(_) | EntryPayload::Blank => {}
+        }
+    }
+    let entries: Vec<&[u8]> = entries.iter().map(|entry| &entry.0[..]).collect();
+    let snapshot = snapshot.as_ref().map(|state| &state.0[..]);
+    let lists_keys = MemberList::of(&membership).has_keys();
+    Some(Inspection {
+        migration: Migration::needed_by(snapshot, &entries, lists_keys),
+        membership,
+    })
+}
+
+/// Opens a member's storage for its start, after any migration that it can make by itself.
+///
+/// # Errors
+/// If the storage cannot be used, or an operator must migrate the cluster first.
+pub(super) async fn open(config: &mut RaftConfig) -> Result<OpenedStore, JoinError> {
+    let opened = rollback::open_storage(&config.storage)?;
+    let Storage::Directory(dir) = config.storage.clone() else {
+        return Ok(opened);
+    };
+    let ring = config.replica.keys.clone();
+    let Some(found) = inspect(&opened, &ring) else {
+        return Ok(opened);
+    };
+    let meta = opened.store.meta();
+    let listed = MemberList::of(&found.membership);
+    if listed.nodes.is_empty() {
+        use_contacts(config, &dir)?;
+        return Ok(opened);
+    }
+    if dir.join(CONTACTS).exists() {
+        fs::remove_file(dir.join(CONTACTS)).map_err(|e| JoinError::System(CONTACTS, e))?;
+    }
+    let own = found.membership.get_node(&meta.node);
+    let sole = own.filter(|_| listed.nodes.len() == 1 && meta.superseded.is_none());
+    if let Some(own) = sole.filter(|_| found.migration.is_some()) {
+        let stored = OfflineStore::load(opened, &config.storage, &ring).await?;
+        stored.migrate(meta.generation.next(now()), own).await?;
+        return Ok(config.storage.open()?);
+    }
+    // An arbiter cannot read its state. But no release before 0.2.0 has listed keys.
+    let may_be_older = found.migration.is_some() || (config.is_arbiter() && !listed.has_keys());
+    if may_be_older && is_awaited(config, &listed, meta.generation).await? {
+        set_aside(config, &dir, &listed)?;
+        drop(opened);
+        let opened = config.storage.open()?;
+        use_contacts(config, &dir)?;
+        return Ok(opened);
+    }
+    match found.migration {
+        Some(_) => Err(JoinError::NotMigrated),
+        None => Ok(opened),
+    }
+}
+
+fn now() -> UnixMillis {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    UnixMillis(since.map_or(0, |since| since.as_millis().try_into().unwrap_or(0)))
+}
+
+/// Whether another member is in a later generation that lists this member.
+async fn is_awaited(
+    config: &mut RaftConfig,
+    listed: &MemberList,
+    own: Generation,
+) -> Result<bool, JoinError> {
+    let Some((tls, interconnect)) = open_transport(config)? else {
+        return Ok(false);
+    };
+    config.interconnect = Some(InterconnectSource::Other(Arc::clone(&interconnect)));
+    let others = others(&config.members, listed, &config.name);
+    let (_no_raft, raft) = watch::channel(None);
+    let known = KnownMembers::new(others.clone(), raft);
+    let runtime = Handle::current();
+    let idle = LeaseHeartbeats::new(runtime.clone(), config.timing, 0, Measurements::default());
+    let unknown = OwnGeneration::default();
+    let peers = MemberClients::new((tls, known), interconnect, &unknown, &idle, &runtime);
+    // A caller without a generation gets an answer from any, if it is listed there.
+    let request = HelloRequest {
+        key_check: key_check(&config.replica.keys),
+        members: Bytes::new(),
+        node: 0,
+        generation: None,
+    };
+    let asked = others.iter().map(|other| {
+        let mut peer = peers.member(other);
+        let request = request.clone();
+        async move { peer.hello(request).await.ok() }
+    });
+    let mut is_awaited = false;
+    for reply in join_all(asked).await.into_iter().flatten() {
+        ensure_compatible(&reply.members)?;
+        is_awaited |= from_proto(reply.generation) > own;
+    }
+    Ok(is_awaited)
+}
+
+/// Refuses to work with the member that has sent this list, if its release is before 0.2.0.
+pub(super) fn ensure_compatible(member_list: &[u8]) -> Result<(), JoinError> {
+    match transport::decode::<MemberList>(member_list) {
+        Ok(list) if list.lacks_term() => Err(JoinError::OlderMembers),
+        _ => Ok(()),
+    }
+}
+
+/// Makes an empty store the successor of this member's copy.
+fn set_aside(config: &RaftConfig, dir: &Path, listed: &MemberList) -> Result<(), JoinError> {
+    let successor = Successor::begin(dir)?;
+    drop(Storage::Directory(successor.path()).open()?);
+    let others = others(&config.members, listed, &config.name);
+    let text: String = others.iter().map(|n| format!("{}\n", n.address)).collect();
+    let path = successor.path().join(CONTACTS);
+    write_anew(&path, text.as_bytes(), Readers::Owner)
+        .map_err(|e| JoinError::System(CONTACTS, e))?;
+    successor.commit()?;
+    log!(
+        StateMigrated,
+        "another member has migrated the cluster: rejoining it, and keeping the former state in {}",
+        dir.join(KEPT).display()
+    );
+    Ok(())
+}
+
+/// Makes a member that has set its copy aside join the others.
+fn use_contacts(config: &mut RaftConfig, dir: &Path) -> Result<(), JoinError> {
+    let text = match fs::read_to_string(dir.join(CONTACTS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(|e| JoinError::System(CONTACTS, e))?,
+    };
+    config.members.clear();
+    config.join = Some(JoinConfig {
+        addresses: text.lines().map(str::to_owned).collect(),
+        token: None,
+        pins: Vec::new(),
+    });
+    Ok(())
+}
+
+/// What a state directory's snapshot says about its format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredFormat {
+    /// There is no state.
+    Empty,
+    /// There is only a log, which cannot be read without writing.
+    OnlyLog,
+    /// A member starts from this format.
+    Current(FormatVersion),
+    /// The state needs a migration.
+    Older,
+}
+
+/// Finds out whether this program can read a state directory. Writes nothing, and works while a
+/// member runs.
+///
+/// # Errors
+/// If the state is damaged, is sealed with another key, or is from a later release.
+pub fn stored_format(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
+    let (number, mut blob) = match peek(dir)? {
+        Peeked::Nothing => return Ok(StoredFormat::Empty),
+        Peeked::NoSnapshot => return Ok(StoredFormat::OnlyLog),
+        Peeked::Snapshot(number, blob) => (number, Plaintext(blob)),
+    };
+    let mut sealer = Sealer::new(ring.clone())?;
+    let plain = sealer
+        .open(BlobKind::Snapshot, number, &mut blob.0)
+        .map_err(|source| JoinError::Snapshot { number, source })?;
+    match split_header(plain).and_then(|(_, state)| State::from_snapshot(state)) {
+        Ok(state) => Ok(StoredFormat::Current(state.format_version())),
+        Err(SnapshotError::NotMigrated) => Ok(StoredFormat::Older),
+        Err(source) => Err(JoinError::SnapshotContent { number, source }),
+    }
+}
