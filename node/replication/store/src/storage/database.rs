@@ -1,59 +1,59 @@
 //! A member's log in sled, several entries per record, with workarounds for sled's limitations.
 //!
-//! sled's `flush` leaves data in the page cache, it never syncs large values, it panics on some
+//! sled's `flush` does not make data durable, it never syncs large pages, it panics on some
 //! corruption, and it silently drops a damaged tail. This module therefore syncs the files itself,
-//! keeps values small and catches panics on open. Callers must check the contents against what they
-//! expect. sled also never deletes some files of removed values, so callers must replace the
-//! database at times (`findings/sled-keeps-files-of-removed-values.sh`).
+//! keeps [records](super::records) small and catches panics on open. Callers must check the
+//! contents against what they expect.
 
-use super::{StoreError, snapshot_file};
+use super::{
+    StoreError,
+    records::{Record, SEGMENT, content, key, pack, padding, records, unframe, unkey, unpack},
+    snapshot_file::sync_dir,
+};
 use evergate_tasks::{Task, contain};
 use std::{
-    collections::BTreeSet,
-    ffi::OsString,
-    fs, io, mem,
+    fs, io,
     path::{Path, PathBuf},
+    thread,
+    time::Duration,
 };
-
-/// sled puts values of a quarter of its segments (512 KiB) and more into files of their own; these
-/// stay below. A leaf of several values may still get a file.
-const CHUNK: usize = 112 * 1024;
-
-/// The most keys in a leaf of sled's tree. With one more, sled splits the leaf.
-const LEAF: usize = 16;
-
-/// The keys that stay in the left half of a split leaf.
-const HALF_LEAF: usize = 9;
-
-/// The size from which a batch is cheaper to write with [padding](padded_chunks).
-const PADDED_FROM: usize = 32 * 1024;
 
 /// sled's cache size. The log is read only at startup and for lagging members.
 const CACHE: u64 = 1 << 20;
 
-/// A log entry in a batch is preceded by its length.
-const LENGTH: usize = 4;
-
-/// A chunk begins with the checksum of the rest and the number of chunks that follow it in its
-/// batch.
-const CHUNK_HEADER: usize = 8;
-
-/// The file in which sled has all but its large pages.
+/// The file in which sled has its pages.
 pub(super) const DATA_FILE: &str = "db";
 
-/// The directory in which each large page has a file.
-pub(super) const BLOBS: &str = "blobs";
+/// The file in which sled has its version and its segment size.
+const SETTINGS: &str = "conf";
+
+/// The prefix of the files that only index the data file.
+pub(super) const INDEX: &str = "snap.";
 
 /// sled, and what it takes to make it durable.
 pub(super) struct Database {
     db: sled::Db,
     dir: PathBuf,
-    /// A second handle to the file that sled writes.
-    file: fs::File,
-    /// Files of big values that are synced.
-    synced: BTreeSet<OsString>,
-    /// The files of big values at the last call of [`Self::surviving_files`], or at the start.
-    earlier: BTreeSet<OsString>,
+    /// Must be dropped after `db`.
+    file: DataFile,
+    /// The position in sled's own log before which everything is durable.
+    durable: u64,
+}
+
+/// A second handle to the file that sled writes.
+struct DataFile(fs::File);
+
+impl Drop for DataFile {
+    /// Waits up to a second for sled's lock, which its threads hold a little longer than the
+    /// database exists. Otherwise the next open could find the log in use.
+    fn drop(&mut self) {
+        for _ in 0..1000 {
+            if !matches!(self.0.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+                break;
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
 }
 
 /// Entries that were appended together.
@@ -84,14 +84,12 @@ impl Database {
     }
 
     fn open_here(dir: &Path) -> Result<(Self, Vec<StoredBatch>), StoreError> {
-        remove_files(dir, |name| {
-            name.starts_with("snap.") && name.ends_with(".generating")
-        })
-        .map_err(StoreError::io(dir))?;
+        remove_unfinished(dir).map_err(StoreError::io(dir))?;
         let config = || {
             // Flush only explicitly.
             sled::Config::new()
                 .path(dir)
+                .segment_size(SEGMENT)
                 .cache_capacity(CACHE)
                 .mode(sled::Mode::HighThroughput)
                 .flush_every_ms(None)
@@ -114,11 +112,14 @@ impl Database {
         let mut database = Self {
             db,
             dir: dir.to_owned(),
-            file,
-            synced: BTreeSet::new(),
-            earlier: blobs(dir)?,
+            file: DataFile(file),
+            durable: 0,
         };
-        snapshot_file::sync_dir(dir).map_err(StoreError::io(dir))?;
+        let settings = dir.join(SETTINGS);
+        let synced = fs::File::open(&settings).and_then(|file| file.sync_all());
+        synced.map_err(StoreError::io(&settings))?;
+        sync_dir(dir).map_err(StoreError::io(dir))?;
+        database.sync()?;
         let batches = database.read()?;
         Ok((database, batches))
     }
@@ -162,11 +163,9 @@ impl Database {
             // From the end, so that an interruption leaves an incomplete batch again.
             remains.extend((0..number).rev().map(|n| (first, n)));
         }
-        for &(first, number) in &remains {
-            let removed = self.db.remove(key(first, number));
-            removed.map_err(|e| failed(&self.dir, &e))?;
-        }
         if !remains.is_empty() {
+            let keys = remains.into_iter().map(|(first, n)| key(first, n));
+            self.write(keys, |db, key| db.remove(key))?;
             self.sync()?;
         }
         Ok(batches)
@@ -192,28 +191,48 @@ impl Database {
         unpack(&bytes).ok_or_else(damaged)
     }
 
-    /// Adds a batch, which is durable after the next [`Self::sync`].
+    /// Adds a batch, durably.
     pub(super) fn insert(&mut self, first: u64, entries: &[Vec<u8>]) -> Result<(), StoreError> {
         let packed = pack(entries).ok_or_else(|| self.too_big())?;
-        self.guarded(|db| {
-            let insert = |(key, value): (ChunkKey, Vec<u8>)| db.insert(key, value).map(drop);
-            match packed.len() < PADDED_FROM {
-                true => chunks(first, &packed).try_for_each(insert),
-                false => padded_chunks(first, &packed).try_for_each(insert),
-            }
-        })
+        if packed.len() < SEGMENT / 4 {
+            self.write(records(first, &packed), insert)?;
+            return self.sync();
+        }
+        // In order, this much could need several syncs.
+        self.write(padding(first, &packed), insert)?;
+        self.commit(Vec::new(), content(first, &packed))
     }
 
-    pub(super) fn remove(&mut self, batches: &[(u64, u64)]) -> Result<(), StoreError> {
-        self.guarded(|db| {
-            for &(first, _) in batches {
-                for item in db.range(key(first, 0)..=key(first, u32::MAX)).keys() {
-                    db.remove(item?)?;
-                }
-            }
-            Ok(())
-        })?;
+    /// Adds many batches, durably.
+    pub(super) fn fill<'a>(
+        &mut self,
+        batches: impl Iterator<Item = &'a StoredBatch>,
+    ) -> Result<(), StoreError> {
+        let mut all = Vec::new();
+        for batch in batches {
+            let packed = pack(&batch.entries).ok_or_else(|| self.too_big())?;
+            all.extend(records(batch.first, &packed));
+        }
+        self.write(all, insert)?;
         self.sync()
+    }
+
+    /// Durably removes the first of these batches, until `most` records are gone. Returns the
+    /// number of those batches.
+    pub(super) fn remove(
+        &mut self,
+        batches: &[(u64, u64)],
+        most: usize,
+    ) -> Result<usize, StoreError> {
+        let mut keys = Vec::new();
+        let mut count = 0;
+        while count < batches.len() && keys.len() < most {
+            keys.extend(self.keys(&batches[count..=count])?);
+            count += 1;
+        }
+        self.write(keys, |db, key| db.remove(key))?;
+        self.sync()?;
+        Ok(count)
     }
 
     /// Atomically removes batches, keeping the first batch's entries before this index.
@@ -228,19 +247,15 @@ impl Database {
             _ => from,
         };
         let packed = pack(&kept).ok_or_else(|| self.too_big())?;
-        self.guarded(|db| {
-            let mut change = sled::Batch::default();
-            for &(first, _) in batches {
-                for item in db.range(key(first, 0)..=key(first, u32::MAX)).keys() {
-                    change.remove(item?);
-                }
-            }
-            for (key, value) in chunks(first, &packed) {
-                change.insert(&key, value);
-            }
-            db.apply_batch(change)
-        })?;
-        self.sync()
+        self.commit(self.keys(batches)?, records(first, &packed))
+    }
+
+    fn keys(&self, batches: &[(u64, u64)]) -> Result<Vec<sled::IVec>, StoreError> {
+        let (Some(&(first, _)), Some(&(last, _))) = (batches.first(), batches.last()) else {
+            return Ok(Vec::new());
+        };
+        let range = key(first, 0)..=key(last, u32::MAX);
+        self.guarded(|db| db.range(range).keys().collect())
     }
 
     fn too_big(&self) -> StoreError {
@@ -250,43 +265,69 @@ impl Database {
         }
     }
 
-    /// Makes everything durable that was inserted or removed.
-    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
-        self.guarded(|db| db.flush().map(drop))?;
-        self.sync_blobs()?;
-        self.file
-            .sync_data()
-            .map_err(StoreError::io(&self.dir.join(DATA_FILE)))
-    }
-
-    /// sled merges small values into pages, and a page may become a file of its own.
-    fn sync_blobs(&mut self) -> Result<(), StoreError> {
-        let dir = self.dir.join(BLOBS);
-        let present = blobs(&self.dir)?;
-        let new: Vec<_> = present.difference(&self.synced).cloned().collect();
-        for name in &new {
-            let path = dir.join(name);
-            match fs::File::open(&path).and_then(|f| f.sync_all()) {
-                // Removed by sled meanwhile: nothing needs it.
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                other => other.map_err(StoreError::io(&path))?,
+    /// Makes changes in this order, after a sync. A power cut keeps the first ones.
+    fn write<C, R>(
+        &mut self,
+        changes: impl IntoIterator<Item = C>,
+        apply: impl Fn(&sled::Db, C) -> sled::Result<R>,
+    ) -> Result<(), StoreError> {
+        for (number, change) in changes.into_iter().enumerate() {
+            if number > 0 {
+                // The rest of the segment has room for a split, and the two pages that it moves.
+                self.sync_if_beyond(SEGMENT / 4)?;
             }
+            self.guarded(|db| apply(db, change))?;
         }
-        if !new.is_empty() {
-            snapshot_file::sync_dir(&dir).map_err(StoreError::io(&dir))?;
-        }
-        self.synced = present;
         Ok(())
     }
 
-    /// The number of files of big values that already existed at the last call, or at the start.
-    pub(super) fn surviving_files(&mut self) -> usize {
-        let earlier = mem::replace(&mut self.earlier, self.synced.clone());
-        earlier.intersection(&self.synced).count()
+    /// Removes and inserts records atomically and durably.
+    fn commit(
+        &mut self,
+        removed: Vec<sled::IVec>,
+        inserted: impl Iterator<Item = Record>,
+    ) -> Result<(), StoreError> {
+        let mut change = sled::Batch::default();
+        removed.into_iter().for_each(|key| change.remove(key));
+        inserted.for_each(|(key, value)| change.insert(&key, value));
+        // sled trusts no further segment until the whole `Batch` is written, however long it is.
+        self.sync_if_beyond(0)?;
+        self.guarded(|db| db.apply_batch(change))?;
+        self.sync()
+    }
+
+    /// Syncs if sled is this far into the segment after the one that was synced last.
+    ///
+    /// sled trusts a segment once it has written it, without a sync. It may say so in the header of
+    /// the second segment after it, and then reuses the space of the pages that were replaced. Its
+    /// recovery skips a hole in a trusted segment, and applies what follows.
+    fn sync_if_beyond(&mut self, margin: usize) -> Result<(), StoreError> {
+        // Only a reservation tells the position. The number of the page does not matter.
+        let (position, _) = self.guarded(|db| {
+            let log = &db.context.pagecache.log;
+            log.reserve(sled::LogKind::Link, 2, &(), &sled::pin())?
+                .abort()
+        })?;
+        let segment = SEGMENT as u64;
+        let next_segment = (self.durable / segment + 1) * segment;
+        if position.unsigned_abs() >= next_segment + margin as u64 {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Makes everything durable that sled has changed.
+    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
+        self.guarded(|db| db.flush())?;
+        let flushed = self.db.context.pagecache.log.stable_offset() + 1;
+        let synced = self.file.0.sync_data();
+        synced.map_err(|e| StoreError::io(&self.dir.join(DATA_FILE))(e))?;
+        self.durable = flushed.unsigned_abs();
+        Ok(())
     }
 
     /// Runs a sled operation, turning panics into errors.
-    fn guarded(&self, work: impl FnOnce(&sled::Db) -> sled::Result<()>) -> Result<(), StoreError> {
+    fn guarded<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, StoreError> {
         match contain("database", || work(&self.db)) {
             Some(result) => result.map_err(|e| failed(&self.dir, &e)),
             None => Err(StoreError::Database {
@@ -295,6 +336,10 @@ impl Database {
             }),
         }
     }
+}
+
+fn insert(db: &sled::Db, (key, value): Record) -> sled::Result<()> {
+    db.insert(key, value).map(drop)
 }
 
 fn failed(dir: &Path, error: &sled::Error) -> StoreError {
@@ -318,9 +363,22 @@ fn without_dump(error: &str) -> &str {
         .unwrap_or(error)
 }
 
-/// Removes the files that only index the data file. sled rebuilds them.
+/// Removes what sled was writing when it was interrupted, and would stumble over. It writes these
+/// files again.
+fn remove_unfinished(dir: &Path) -> io::Result<()> {
+    let is_torn = |settings: Vec<u8>| {
+        let parts = settings.split_last_chunk();
+        parts.is_none_or(|(text, sum)| crc32fast::hash(text) != u32::from_le_bytes(*sum))
+    };
+    remove_files(dir, |name| match name {
+        SETTINGS => fs::read(dir.join(name)).is_ok_and(is_torn),
+        _ => name.starts_with(INDEX) && name.ends_with(".generating"),
+    })
+}
+
+/// Removes the indexes of the data file. sled rebuilds them.
 pub(super) fn remove_indexes(dir: &Path) -> io::Result<()> {
-    remove_files(dir, |name| name.starts_with("snap."))
+    remove_files(dir, |name| name.starts_with(INDEX))
 }
 
 fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -333,116 +391,13 @@ fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
     Ok(())
 }
 
-/// The names of the files of big values, in the database with this directory.
-fn blobs(dir: &Path) -> Result<BTreeSet<OsString>, StoreError> {
-    let dir = dir.join(BLOBS);
-    let entries = fs::read_dir(&dir).map_err(StoreError::io(&dir))?;
-    let names = entries.map(|entry| Ok(entry.map_err(StoreError::io(&dir))?.file_name()));
-    names.collect()
-}
-
-type ChunkKey = [u8; 12];
-
-/// The key of a chunk: the first index of its batch, and which chunk of it.
-fn key(first: u64, number: u32) -> ChunkKey {
-    let mut out = [0; 12];
-    out[..8].copy_from_slice(&first.to_be_bytes());
-    out[8..].copy_from_slice(&number.to_be_bytes());
-    out
-}
-
-fn unkey(key: &[u8]) -> Option<(u64, u32)> {
-    let (first, number) = key.split_first_chunk::<8>()?;
-    Some((
-        u64::from_be_bytes(*first),
-        u32::from_be_bytes(number.try_into().ok()?),
-    ))
-}
-
-/// The records of a batch.
-fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)> + '_ {
-    let count = packed.len().div_ceil(CHUNK);
-    let numbered = packed.chunks(CHUNK).enumerate();
-    numbered.map(move |(number, chunk)| record(first, number, count - 1, chunk))
-}
-
-/// The records of a large batch, in the order in which they must be inserted.
-///
-/// Keys in ascending order go to the last leaf, and sled rewrites all values of a leaf when it
-/// splits the leaf: each value is written three times. So empty chunks come first and cause the
-/// splits. Then the data replaces one empty chunk in each leaf, and no such leaf is split again.
-/// The final chunk comes last, so the batch is incomplete until all its data is there.
-fn padded_chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)> + '_ {
-    let last = packed.len().saturating_sub(1) / CHUNK * HALF_LEAF + LEAF + 1;
-    let empty = move |number: usize| record(first, number, last, &[]);
-    let numbered = (0..).step_by(HALF_LEAF).zip(packed.chunks(CHUNK));
-    let data = numbered.map(move |(number, chunk)| record(first, number, last, chunk));
-    (0..last).map(empty).chain(data).chain([empty(last)])
-}
-
-/// The key and value of the chunk with this number, in a batch whose final chunk is `last`.
-fn record(first: u64, number: usize, last: usize, chunk: &[u8]) -> (ChunkKey, Vec<u8>) {
-    let follow = u32::try_from(last - number).unwrap_or(u32::MAX);
-    let key = key(first, u32::try_from(number).unwrap_or(u32::MAX));
-    (key, frame(&key, follow, chunk))
-}
-
-/// A chunk with its checksum (over its key too) and the number of chunks that follow.
-fn frame(key: &ChunkKey, follow: u32, chunk: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(CHUNK_HEADER + chunk.len());
-    out.extend([0_u8; 4]);
-    out.extend(follow.to_be_bytes());
-    out.extend(chunk);
-    let sum = checksum(key, &out[4..]);
-    out[..4].copy_from_slice(&sum.to_be_bytes());
-    out
-}
-
-fn unframe<'a>(key: &[u8], value: &'a [u8]) -> Option<(u32, &'a [u8])> {
-    let (header, chunk) = value.split_first_chunk::<CHUNK_HEADER>()?;
-    let (sum, follow) = header.split_first_chunk::<4>()?;
-    if checksum(key, &value[4..]) != u32::from_be_bytes(*sum) {
-        return None;
-    }
-    Some((u32::from_be_bytes(follow.try_into().ok()?), chunk))
-}
-
-fn checksum(key: &[u8], rest: &[u8]) -> u32 {
-    let mut sum = crc32fast::Hasher::new();
-    sum.update(key);
-    sum.update(rest);
-    sum.finalize()
-}
-
-fn pack(entries: &[Vec<u8>]) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(entries.iter().map(|e| e.len() + LENGTH).sum());
-    for entry in entries {
-        out.extend(u32::try_from(entry.len()).ok()?.to_be_bytes());
-        out.extend(entry);
-    }
-    Some(out)
-}
-
-/// The entries of a batch; there is at least one.
-fn unpack(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut entries = Vec::new();
-    while !bytes.is_empty() {
-        let (length, rest) = bytes.split_first_chunk::<LENGTH>()?;
-        let (entry, rest) =
-            rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
-        entries.push(entry.to_vec());
-        bytes = rest;
-    }
-    (!entries.is_empty()).then_some(entries)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// An entry of two chunks, which differ.
+    /// An entry of many chunks, which differ.
     fn large() -> Vec<Vec<u8>> {
-        vec![(0..=250).cycle().take(CHUNK + 1000).collect()]
+        vec![(0..=250).cycle().take(100_000).collect()]
     }
 
     fn open() -> (tempfile::TempDir, Database) {
@@ -455,8 +410,8 @@ mod tests {
     fn a_padded_batch_is_read_whole_or_not_at_all() {
         let (_dir, mut database) = open();
         database.insert(0, &[vec![1]]).unwrap();
-        let records: Vec<_> = padded_chunks(1, &pack(&large()).unwrap()).collect();
-        for written in [1, LEAF]
+        let records: Vec<_> = records(1, &pack(&large()).unwrap()).collect();
+        for written in [1, records.len() / 2]
             .into_iter()
             .chain(records.len() - 3..records.len())
         {
@@ -472,13 +427,21 @@ mod tests {
     }
 
     #[test]
-    fn large_batches_get_no_files_of_their_own() {
-        let (_dir, mut database) = open();
-        for first in 0..10 {
-            database.insert(first, &large()).unwrap();
-            database.sync().unwrap();
-            assert!(database.synced.is_empty(), "{first}");
+    fn no_page_gets_a_file_of_its_own() {
+        let (dir, mut database) = open();
+        let has_files = || dir.path().join("blobs").read_dir().unwrap().count() > 0;
+        // The first size fills one record exactly, and the second five.
+        let sizes = [6 * 1024 - 4, 30 * 1024 - 4, 12_000, 150_000];
+        for (first, size) in (0..).zip(sizes.into_iter().flat_map(|size| [size; 40])) {
+            database.insert(first, &[vec![1; size]]).unwrap();
+            assert!(!has_files(), "after batch {first}");
         }
+        // From the end, so that sled merges each leaf into a full one.
+        for first in (0..160).rev() {
+            database.cut(&[(first, first)], first).unwrap();
+            assert!(!has_files(), "without batch {first}");
+        }
+        assert!(database.db.is_empty());
     }
 
     #[test]

@@ -6,9 +6,11 @@
 
 use super::StoreError;
 use crate::Generation;
+use evergate_files::Readers;
 use std::{
     fs,
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    io::ErrorKind,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
@@ -49,6 +51,10 @@ const COUNT: usize = 19;
 
 /// Magic and version, sequence, numbers, checksum.
 const LEN: usize = 8 + 8 + COUNT * 8 + 4;
+
+/// A slot is marked by a copy of its checksum after its end. Releases up to 0.2.0 neither read nor
+/// write those bytes, so the mark is void once one of them has used the store.
+const MARK: usize = 4;
 
 impl Meta {
     fn numbers(&self) -> [u64; COUNT] {
@@ -126,34 +132,24 @@ pub(super) struct MetaFile {
     meta: Meta,
     /// Whether the last written slot is durable. The other one always is.
     settled: bool,
+    is_marked: bool,
 }
 
 impl MetaFile {
-    /// Makes the file for a store that holds nothing yet.
+    /// Makes the file for a store that holds nothing yet, atomically and durably.
     pub(super) fn create(path: &Path) -> Result<Self, StoreError> {
-        let io = || StoreError::io(path);
-        let file = fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)
-            .map_err(io())?;
-        file.set_len(2 * SLOT).map_err(io())?;
-        let mut made = Self {
-            file,
-            path: path.to_owned(),
-            sequence: 0,
-            meta: Meta::default(),
-            settled: true,
-        };
         // Both slots, so that later writes find their blocks allocated and a fresh file has no
         // invalid one.
-        for _ in 0..2 {
-            made.write(Meta::default())?;
+        let mut content = Vec::new();
+        for sequence in 0..2 {
+            content.extend(encode(sequence, &Meta::default()));
+            content.extend((LEN as u64 + MARK as u64..SLOT).map(|_| 0));
         }
-        made.file.sync_all().map_err(io())?;
-        Ok(made)
+        evergate_files::create(path, &content, Readers::Owner).map_err(|e| match e.kind() {
+            ErrorKind::AlreadyExists => StoreError::InUse(path.to_owned()),
+            _ => StoreError::io(path)(e),
+        })?;
+        Self::open(path)?.ok_or_else(|| StoreError::io(path)(ErrorKind::NotFound.into()))
     }
 
     /// Reads the file; `None` if there is none.
@@ -161,7 +157,7 @@ impl MetaFile {
         let io = || StoreError::io(path);
         let file = match fs::OpenOptions::new().read(true).write(true).open(path) {
             Ok(file) => file,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(io()(e)),
         };
         let mut best: Option<(u64, Meta)> = None;
@@ -189,6 +185,9 @@ impl MetaFile {
                 what: "both of its copies are corrupt".into(),
             },
         })?;
+        let mut end = [0; 2 * MARK];
+        let at = sequence % 2 * SLOT + (LEN - MARK) as u64;
+        let is_marked = file.read_exact_at(&mut end, at).is_ok() && end[..MARK] == end[MARK..];
         let mut opened = Self {
             file,
             path: path.to_owned(),
@@ -196,6 +195,7 @@ impl MetaFile {
             meta,
             // The data may have been written, but not synced, just before a process crash.
             settled: false,
+            is_marked,
         };
         opened.settle()?;
         Ok(Some(opened))
@@ -207,6 +207,11 @@ impl MetaFile {
             fs::TryLockError::WouldBlock => StoreError::InUse(self.path.clone()),
             fs::TryLockError::Error(error) => StoreError::io(&self.path)(error),
         })
+    }
+
+    /// Whether the file had the [mark](MARK) when it was opened. Each write sets it.
+    pub(super) fn is_marked(&self) -> bool {
+        self.is_marked
     }
 
     /// The current metadata.
@@ -252,6 +257,7 @@ fn encode(sequence: u64, meta: &Meta) -> Vec<u8> {
         out.extend(number.to_be_bytes());
     }
     out.extend(crc32fast::hash(&out).to_be_bytes());
+    out.extend_from_within(LEN - MARK..);
     out
 }
 
@@ -349,6 +355,20 @@ mod tests {
         assert_eq!(read(&path).unwrap(), Meta::default());
         fs::write(&path, b"").unwrap();
         assert!(MetaFile::open(&path).is_err());
+    }
+
+    #[test]
+    fn a_write_of_an_earlier_release_voids_the_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("meta");
+        let reopened = || MetaFile::open(&path).unwrap().unwrap();
+        let file = MetaFile::create(&path).unwrap();
+        assert!(file.is_marked());
+        let slot = encode(2, &at(1));
+        file.file.write_all_at(&slot[..LEN], 0).unwrap();
+        assert_eq!((reopened().get(), reopened().is_marked()), (at(1), false));
+        reopened().write(at(1)).unwrap();
+        assert!(reopened().is_marked());
     }
 
     #[test]

@@ -7,7 +7,8 @@
 mod database;
 mod memory;
 mod meta;
-mod replacement;
+mod old_layout;
+mod records;
 mod sled;
 mod snapshot_file;
 
