@@ -140,6 +140,7 @@ fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
         seeds(fresh, 800),
         model_check(suites)?,
         intruder(suites)?,
+        power_cuts(suites)?,
         check(Part::Guest, "the guest itself", &[&guest, "--self-check"]),
         of_xtask(Part::Fuzzing, "all targets", &["fuzz"]),
         alone(Part::Upgrade, &["upgrade-from", FIRST_RELEASE]),
@@ -189,6 +190,15 @@ fn intruder(suites: &[Suite]) -> Result<Task> {
     let program = suite.program.display().to_string();
     let command = [program.as_str(), "--ignored", "intruder"];
     Ok(check(Part::Units, "the intruder", &command))
+}
+
+/// Many disk images. A sample is among the unit tests.
+fn power_cuts(suites: &[Suite]) -> Result<Task> {
+    let suite = suites.iter().find(|suite| suite.is("power_cut"));
+    let suite = suite.context("cargo has not built the test of power cuts")?;
+    let program = suite.program.display().to_string();
+    let command = [program.as_str(), "--ignored", "--nocapture", "many_"];
+    Ok(check(Part::Units, "power cuts", &command))
 }
 
 /// The large bound. The small one is among the unit tests.
