@@ -28,7 +28,12 @@ pub(crate) enum Job {
 
 /// Returns the standard error of the job, as an error if the job has failed.
 pub(crate) fn run(workload: &Workload, job: Job, disk: &Path) -> Result<String, String> {
-    run_with(Command::new(env::current_exe().unwrap()), workload, job, disk)
+    run_with(
+        Command::new(env::current_exe().unwrap()),
+        workload,
+        job,
+        disk,
+    )
 }
 
 /// Like [`run`], with a command whose last word is this program.

@@ -172,7 +172,11 @@ mod tests {
                 fs::rename(log.join(name), log.join(OLD).join(name)).unwrap();
             }
             if has_new_database {
-                Database::open(log).unwrap().0.insert(3, &entries(3)).unwrap();
+                Database::open(log)
+                    .unwrap()
+                    .0
+                    .insert(3, &entries(3))
+                    .unwrap();
             }
             assert_is_rewritten(log);
         }
