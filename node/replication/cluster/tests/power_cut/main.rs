@@ -17,7 +17,7 @@ mod workloads;
 
 use child::Job;
 use history::History;
-use image::Image;
+use image::{Files, Image};
 use progress::Progress;
 use std::{env, fs, ops::Range, path::Path};
 use workloads::Workload;
@@ -84,9 +84,20 @@ fn record(workload: &Workload) -> History {
     let mut history = History::starting_from(disk, progress.unwrap_or_default());
     history.extend(trace::record(workload, disk));
     // A system call that the history does not know would make all images wrong.
-    let is_complete = Image::without_cut(&history).files() == image::files_in(disk);
+    let traced = without_trailing_zeros(Image::without_cut(&history).files());
+    let is_complete = traced == without_trailing_zeros(image::files_in(disk));
     assert!(is_complete, "the trace of {} lacks a change", workload.name);
     history
+}
+
+/// sled sets the length of its file in several threads at once, and the trace cannot tell which of
+/// them was last. The orders differ only in zeros at the end.
+fn without_trailing_zeros(mut files: Files) -> Files {
+    for content in files.values_mut().flatten() {
+        let last = content.iter().rposition(|byte| *byte != 0);
+        content.truncate(last.map_or(0, |last| last + 1));
+    }
+    files
 }
 
 /// Threads interleave differently in each recording, so a seed may not give the same image again.
