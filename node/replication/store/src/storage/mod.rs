@@ -7,8 +7,9 @@
 mod database;
 mod memory;
 mod meta;
+mod old_layout;
 mod peek;
-mod replacement;
+mod records;
 mod sled;
 mod snapshot_file;
 mod successor;
