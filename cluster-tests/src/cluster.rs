@@ -541,6 +541,18 @@ impl<P: Endpoint> Trio<P> {
         })
     }
 
+    /// Waits until a member's doctor finds that nothing is wrong, for which it needs a backup.
+    pub fn is_well(&self, n: usize) -> Result<()> {
+        until(secs(30), "nothing is wrong", || {
+            let said = self.members[n].ctl(&["doctor"])?;
+            if said.contains("no usable backup") {
+                self.members[n].ctl(&["backup", "-"])?;
+            }
+            ensure!(said.contains("nothing is wrong"), "{said}");
+            Ok(true)
+        })
+    }
+
     /// Cuts or restores a member's link to the cluster network.
     pub fn cut(&self, n: usize, cut: bool) -> Result<()> {
         let state = if cut { "down" } else { "up" };

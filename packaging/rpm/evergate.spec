@@ -34,11 +34,7 @@ if [ ! -e /etc/evergate/evergate.toml ]; then
 elif [ "$1" = 1 ]; then
     echo "Next: start the service, and enable it for the next boot: evergate.service."
 elif [ -d /run/systemd/system ]; then
-    if evergate check >/dev/null; then
-        systemctl try-restart evergate.service || :
-    else
-        echo "evergate.service was not restarted, since it would not start: see 'evergate check'." >&2
-    fi
+    /usr/share/evergate/restart-member systemctl try-restart || :
     systemctl try-restart evergate-console.service evergate-portal.service || :
 fi
 

@@ -51,3 +51,10 @@ impl admin::TrafficState {
         }
     }
 }
+
+/// Written by hand, because the message holds a cluster key.
+impl std::fmt::Debug for forward::AddKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AddKey")
+    }
+}

@@ -146,6 +146,12 @@ fn is_refused(member: &Member, (old, new): (&str, &str), why: &str) -> Result<()
 
 fn rotate_cluster_key(trio: &Trio) -> Result<()> {
     let [first, second] = [0, 1].map(|n| trio.members[n].dir().join("cluster.key"));
+    let backup = trio.lab.dir().join("backup").display().to_string();
+    let rotate = |seconds| trio.members[0].ctl(&["keys", "rotate", "--timeout", seconds, &backup]);
+    until(secs(30), "the operator is asked for a key", || {
+        let said = rotate("1").err().context("the key file is read-only")?;
+        Ok(said.to_string().contains("run `evergate keygen --rotate`"))
+    })?;
     run(&[
         &binary()?,
         "keygen",
@@ -153,14 +159,7 @@ fn rotate_cluster_key(trio: &Trio) -> Result<()> {
         first.to_str().context("path")?,
     ])?;
     fs::copy(first, second)?;
-    until(secs(30), "only the new key is needed", || {
-        let text = trio.members[0].ctl(&["keys", "--json"])?;
-        let keys: Vec<serde_json::Value> = serde_json::from_str(&text)?;
-        let old = keys
-            .iter()
-            .filter(|k| k["first"] == false && k["needed"] == false);
-        Ok(old.count() == 2)
-    })
+    rotate("60").map(drop)
 }
 
 #[drill(timed)]

@@ -81,7 +81,7 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
     };
     assert_eq!([is_up("10.77.0.12")?, is_up("10.10.2.12")?], [0.0, 1.0]);
     switch(&trio, "up")?;
-    trio.doctor_says(0, &["nothing is wrong"])?;
+    trio.is_well(0)?;
     trio.lost_nothing(&flow.stop())?;
     let log = trio.members[owner].log()?;
     ensure!(

@@ -65,7 +65,7 @@ fn a_follower_with_an_old_disk_is_named_and_rejoins_as_a_new_node() -> Result<()
     is_named(&trio, leader, restored, "restored", &text)?;
     trio.start_again(restored)?;
     ensure!(trio.members[leader].log()?.contains("member-rejoins"));
-    trio.doctor_says(leader, &["nothing is wrong"])?;
+    trio.is_well(leader)?;
     the_others_are_a_majority(&mut trio, restored)?;
     trio.finish().map(drop)
 }

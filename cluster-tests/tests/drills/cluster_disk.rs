@@ -74,11 +74,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     trio.active(G)?;
     trio.peer.rekey_child(C1)?;
     trio.agree(G, 1)?.ike_only().are_still(&up.ike_only())?;
-    until(secs(20), "nothing is wrong any more", || {
-        let text = trio.members[asked].ctl(&["doctor"])?;
-        ensure!(text.contains("nothing is wrong"), "{text}");
-        Ok(true)
-    })?;
+    trio.is_well(asked)?;
     trio.has_voters(asked, &["m1", "m2", "m3"])?;
     // It counts towards the majority: the cluster survives losing another member.
     trio.members[asked].kill9()?;
@@ -110,7 +106,7 @@ fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Resul
         );
         trio.has_metric(full, "healthy", ..1.0)?;
         trio.members[full].free_disk()?;
-        trio.doctor_says(2, &["nothing is wrong"])?;
+        trio.is_well(2)?;
         flow.runs(100, secs(20))?;
     }
     trio.keeps(G, &up)?;

@@ -128,6 +128,8 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     let active = trio.active(G)?;
     let [asked, other] = [1, 2].map(|n| (active + n) % MEMBERS);
     let name = |n: usize| format!("m{}", n + 1);
+    is_told(&trio, asked, "backup", "", "there is no usable backup")?;
+    trio.members[asked].ctl(&["backup", "-"])?;
     until(secs(30), "nothing is wrong", || {
         let text = trio.members[asked].ctl(&["doctor"])?;
         let well = "nothing is wrong in what was examined: m1, m2, m3\n";

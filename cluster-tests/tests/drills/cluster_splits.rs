@@ -45,7 +45,7 @@ impl Site {
         trio.start_members(&[])?;
         trio.move_to(OWNER, G, OWNER)?;
         let sas = trio.up(G)?;
-        trio.doctor_says(OWNER, &["nothing is wrong"])?;
+        trio.is_well(OWNER)?;
         // The firewall lets only the peer begin a flow.
         trio.on_all_hosts(&[
             "nft",

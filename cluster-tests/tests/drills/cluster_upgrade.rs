@@ -1,4 +1,4 @@
-//! Changes to a running cluster: its key, its certificates and the program version.
+//! Changes to a running cluster: its certificates and the program version.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Build, Gateway, MEMBERS, Pace, Rollout, Trio};
@@ -11,105 +11,13 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, secs, until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::fs;
 
 const G: &str = "g1";
 
 /// Environment that makes a member act as release 0.1.0, which supports only the first version of
 /// the replicated format.
 const OLDER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "1")];
-
-fn key_file(trio: &Trio, n: usize) -> PathBuf {
-    trio.members[n].dir().join("cluster.key")
-}
-
-/// Changes the first member's key file and copies it to the others.
-fn change_keys(trio: &mut Trio, how: &str, members: impl Iterator<Item = usize>) -> Result<()> {
-    let first = key_file(trio, 0);
-    if !how.is_empty() {
-        let path = first.to_str().context("path")?;
-        run(&[&binary()?, "keygen", how, path])?;
-    }
-    for n in members {
-        if n > 0 {
-            fs::copy(&first, key_file(trio, n))?;
-        }
-        trio.signal(n, Signal::SIGHUP)?;
-    }
-    Ok(())
-}
-
-/// All members' keys, as reported by member `n`.
-fn keys(trio: &Trio, n: usize) -> Result<Vec<Value>> {
-    let text = trio.members[n].ctl(&["keys", "--json"])?;
-    let all: Value = serde_json::from_str(&text)?;
-    Ok(all.as_array().context("no keys")?.clone())
-}
-
-/// The keys that match a predicate on any member.
-fn named(keys: &[Value], which: impl Fn(&Value) -> bool) -> BTreeSet<String> {
-    let chosen = keys.iter().filter(|k| which(k));
-    chosen
-        .map(|k| k["key"].as_str().unwrap_or_default().to_owned())
-        .collect()
-}
-
-#[drill]
-fn the_cluster_key_changes_under_traffic() -> Result<()> {
-    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
-    trio.up(G)?;
-    let flow = trio.traffic(V4, 5)?;
-    let mut old = BTreeSet::new();
-    until(secs(20), "all members have told of their key", || {
-        let all = keys(&trio, 0)?;
-        old = named(&all, |k| k["used"] == true && k["needed"] == true);
-        Ok(all.len() == MEMBERS && old.len() == 1)
-    })?;
-    // A key is not used until all members have it.
-    change_keys(&mut trio, "--rotate", 0..1)?;
-    until(secs(20), "one member has another key", || {
-        Ok(keys(&trio, 1)?.len() == MEMBERS + 1)
-    })?;
-    ensure!(named(&keys(&trio, 1)?, |k| k["used"] == true) == old);
-    change_keys(&mut trio, "", 1..MEMBERS)?;
-    let mut new = BTreeSet::new();
-    until(secs(60), "only the new key is needed", || {
-        let all = keys(&trio, 2)?;
-        new = named(&all, |k| k["used"] == true);
-        Ok(new.is_disjoint(&old) && named(&all, |k| k["needed"] == true) == new)
-    })?;
-    // A file without the key that is used is refused, and nothing changes.
-    let kept = trio.members[1].dir().join("kept.key");
-    fs::rename(key_file(&trio, 1), &kept)?;
-    let path = key_file(&trio, 1);
-    run(&[
-        &binary()?,
-        "keygen",
-        "--out",
-        path.to_str().context("path")?,
-    ])?;
-    trio.signal(1, Signal::SIGHUP)?;
-    until(secs(20), "the file is refused", || {
-        Ok(trio.members[1].log()?.contains("still needed"))
-    })?;
-    fs::rename(&kept, key_file(&trio, 1))?;
-    change_keys(&mut trio, "--prune", 0..MEMBERS)?;
-    until(secs(20), "the former key is gone", || {
-        let all = keys(&trio, 0)?;
-        Ok(all.len() == MEMBERS && named(&all, |_| true) == new)
-    })?;
-    // Tunnels live on, and members start with the new key alone.
-    let active = trio.active(G)?;
-    trio.members[active].kill9()?;
-    flow.runs(100, secs(20))?;
-    trio.start_again(active)?;
-    trio.active(G)?;
-    trio.peer.rekey_child(C1)?;
-    trio.agree(G, 1)?;
-    flow.runs(100, secs(20))?;
-    flow.stop().has_no_duplicate()?;
-    trio.finish().map(drop)
-}
 
 /// Waits until all members have reloaded their files `times` times.
 fn read_again(trio: &mut Trio, times: usize) -> Result<()> {
@@ -121,15 +29,6 @@ fn read_again(trio: &mut Trio, times: usize) -> Result<()> {
             let log = trio.members[n].log()?;
             Ok(all && log.matches("event=\"credentials-reloaded\"").count() >= times)
         })
-    })
-}
-
-/// Waits until a member finds that nothing is wrong, so all of them talk with each other.
-fn is_well(trio: &Trio, n: usize) -> Result<()> {
-    until(secs(30), "nothing is wrong", || {
-        let text = trio.members[n].ctl(&["doctor"])?;
-        ensure!(text.contains("nothing is wrong"), "{text}");
-        Ok(true)
     })
 }
 
@@ -175,13 +74,13 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     let other = (active + 1) % MEMBERS;
     trio.members[other].kill9()?;
     trio.start_again(other)?;
-    is_well(&trio, active)?;
+    trio.is_well(active)?;
     fs::copy(new.join("ca.pem"), old.join("ca.pem"))?;
     read_again(&mut trio, 3)?;
     trio.members[active].kill9()?;
     flow.runs(100, secs(20))?;
     trio.start_again(active)?;
-    is_well(&trio, active)?;
+    trio.is_well(active)?;
     // An invalid file is rejected, and nothing changes.
     let certificate = format!("m{}.pem", other + 1);
     fs::write(old.join(&certificate), "nothing")?;
@@ -193,7 +92,7 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     let said = trio.members[other].ctl(&["doctor"])?;
     ensure!(said.contains("a restart would fail"), "{said}");
     fs::copy(new.join(&certificate), old.join(&certificate))?;
-    is_well(&trio, other)?;
+    trio.is_well(other)?;
     flow.runs(50, secs(20))?;
     flow.stop().has_no_duplicate()?;
     trio.finish().map(drop)

@@ -206,6 +206,11 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     )?;
     hosts.run("m2", "systemctl start evergate")?;
     hosts.follow("", "how-to/keys.md", "Rotating the cluster key")?;
+    hosts.follow("", "how-to/keys.md", "Removing retired keys")?;
+    let damage = "systemctl stop evergate; : >/var/lib/evergate/member.pem
+        head -c 64 /dev/zero >/var/cache/evergate/members
+        evergate check; systemctl start evergate; evergate ctl wait";
+    hosts.run("m2", damage)?;
     signatures::forged_releases_are_refused(&mut hosts, "m1", "99.0.0")?;
     for name in ALL {
         let started = "systemctl show --property InvocationID evergate";

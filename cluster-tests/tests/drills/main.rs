@@ -33,6 +33,7 @@ mod cluster_hooks;
 mod cluster_hybrid;
 mod cluster_impatience;
 mod cluster_kernel;
+mod cluster_keys;
 mod cluster_kills;
 mod cluster_leases;
 mod cluster_many;

@@ -107,6 +107,7 @@ const LEFT_OUT: [(&[&str], &str); 14] = [
             "cluster_kills::",
             "cluster_many::",
             "cluster_membership::",
+            "cluster_keys::",
             "cluster_operators::",
             "cluster_reauthentication::",
             "cluster_recovery::",

@@ -47,7 +47,8 @@ fn generated_code_is_current() -> Result {
     assert_code_current("cluster", configure().bytes(".evergate.cluster.v1"))?;
     // Their messages embed those of admin.proto.
     let with_admin = || configure().extern_path(".evergate.admin.v1", "crate::admin");
-    assert_code_current("forward", with_admin())?;
+    let secret = [".evergate.forward.v1.AddKey"];
+    assert_code_current("forward", with_admin().skip_debug(secret))?;
     assert_code_current("portal", with_admin())
 }
 

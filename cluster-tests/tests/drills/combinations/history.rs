@@ -147,14 +147,19 @@ impl World {
 
     fn rotate_keys(&self) -> Result<()> {
         let file = |n: usize| self.trio.members[n].dir().join("cluster.key");
-        for step in ["--rotate", "--prune"] {
-            run(&[&binary()?, "keygen", step, &file(0).display().to_string()])?;
-            for n in self.script.serving().skip(1) {
-                fs::copy(file(0), file(n))?;
-            }
-            if step == "--rotate" {
-                self.ctl(0, "wait --for rotated")?;
-            }
+        run(&[
+            &binary()?,
+            "keygen",
+            "--rotate",
+            &file(0).display().to_string(),
+        ])?;
+        for n in self.script.serving().skip(1) {
+            fs::copy(file(0), file(n))?;
+        }
+        self.ctl(0, "wait --for rotated")?;
+        let keys = fs::read_to_string(file(0))?;
+        for n in self.script.serving() {
+            fs::write(file(n), keys.lines().next().unwrap_or_default())?;
         }
         Ok(())
     }

@@ -115,9 +115,9 @@ fn recover(hosts: &mut Hosts, loot: &Loot, branch: &Branch) -> Result<()> {
     let late = format!("evergate join {}", loot.invitation);
     invariant::refused(hosts.run("m3", &late))?;
     hosts.follow("", COMPROMISE, "Replacing the cluster's own keys")?;
-    hosts.follow("", KEYS, "Rotating the cluster key")?;
     let doctor = hosts.run("m2", "evergate ctl doctor; true")?;
     ensure!(doctor.contains("knows the pre-shared keys (branch)"));
+    ensure!(doctor.contains("there is no usable backup"), "{doctor}");
 
     // The section's last command asks for a password, and gets the exposed one here.
     let page = hosts.follow("", COMPROMISE, "Replacing the credentials of people");
@@ -128,8 +128,12 @@ fn recover(hosts: &mut Hosts, loot: &Loot, branch: &Branch) -> Result<()> {
     hosts.follow("", COMPROMISE, "Replacing the keys of sites")?;
     until(secs(60), "nothing is left", || {
         let left = hosts.follow("", COMPROMISE, "Seeing what is left")?;
+        Ok(left.contains("No secret that it knew is in use"))
+    })?;
+    hosts.follow("", COMPROMISE, "Making a clean backup")?;
+    until(secs(60), "the doctor is content", || {
         let doctor = hosts.run("m2", "evergate ctl doctor; true")?;
-        Ok(left.contains("No secret that it knew is in use") && !doctor.contains("compromised"))
+        Ok(!doctor.contains("compromised"))
     })
 }
 

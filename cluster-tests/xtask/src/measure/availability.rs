@@ -205,7 +205,7 @@ fn cut_off(program: &str, settings: &str, cuts: usize, turn: &mut Turn<'_>) -> R
         let lost = report.forth.lost + report.back.lost;
         turn.add("lost when the owner is cut off", lost as f64)?;
         trio.cut(owner, false)?;
-        trio.doctor_says(owner, &["nothing is wrong"])?;
+        trio.is_well(owner)?;
     }
     trio.finish().map(drop)
 }

@@ -64,7 +64,7 @@ impl Build<'_> {
         trio.start_members(env)?;
         trio.move_to(OWNER, G, OWNER)?;
         trio.up(G)?;
-        trio.doctor_says(OWNER, &["nothing is wrong"])?;
+        trio.is_well(OWNER)?;
         Ok(trio)
     }
 

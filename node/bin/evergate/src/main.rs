@@ -34,7 +34,7 @@ enum CliCommand {
     Join(setup::join::JoinArgs),
     /// Make this standalone gateway the first member of a cluster, and keep its tunnels
     Grow(setup::init::GrowArgs),
-    /// Stop the member, and delete its configuration, keys and state from this host
+    /// Stop the member, and delete its configuration and state from this host
     Reset(setup::reset::ResetArgs),
     #[command(flatten)]
     Daemon(DaemonCommand),

@@ -59,7 +59,7 @@ fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
     config
         .cluster
         .iter_mut()
-        .try_for_each(evergate_member::members_file::read_into)?;
+        .for_each(evergate_member::members_file::read_into);
     check_start_files(&config)?;
     Ok(config)
 }

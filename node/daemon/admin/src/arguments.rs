@@ -11,10 +11,11 @@ use evergate_proto::admin::{
     UpdateUserRequest, capture_request, rekey_request, terminate_request,
 };
 use evergate_proto::admin::{
-    ApproveDeviceRequest, ChangeUsersCaRequest, CreateSignInCodeRequest, DeclareCompromiseRequest,
-    EnablePortalRequest, EnableRemoteAccessRequest, EndSignInRequest, InviteUserRequest,
-    IssueCertificateRequest, RemoveDeviceRequest, ResetAccountsRequest, RevokeSessionsRequest,
-    SetMemberAddressRequest, UpdateSiteRequest, change_users_ca_request::Change,
+    ApproveDeviceRequest, BeginKeyRotationRequest, ChangeUsersCaRequest, CreateSignInCodeRequest,
+    DeclareCompromiseRequest, EnablePortalRequest, EnableRemoteAccessRequest, EndSignInRequest,
+    InviteUserRequest, IssueCertificateRequest, PruneKeysRequest, RemoveDeviceRequest,
+    ResetAccountsRequest, RevokeSessionsRequest, SetMemberAddressRequest, UpdateSiteRequest,
+    change_users_ca_request::Change,
 };
 
 /// A request that is audited.
@@ -98,6 +99,7 @@ arguments! {
     AddUserRequest: name, groups, addresses, expires_at_ms;
     ApproveDeviceRequest: login;
     BackupRequest: ;
+    BeginKeyRotationRequest: ;
     CaptureRequest: target, keys, packets, seconds;
     ChangeUsersCaRequest: change;
     ChangeOptions: expected_version, force, confirm_within_seconds;
@@ -115,6 +117,7 @@ arguments! {
     IssueCertificateRequest: name, gateway, days, renew;
     MoveGatewayRequest: gateway, member;
     PromoteMemberRequest: name;
+    PruneKeysRequest: keys, dry_run;
     ResetAccountsRequest: ;
     DeclareCompromiseRequest: member, force;
     RedirectRequest: connection, identity, gateways, percent, to, ikes;

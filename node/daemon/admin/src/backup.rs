@@ -1,24 +1,37 @@
 //! Backups of the cluster.
 
-use evergate_api::AdminError;
+use crate::keys;
+use evergate_api::{AdminError, blocking};
 use evergate_catalog::log;
+use evergate_cluster::ProposeError;
 use evergate_gateway::clock;
 use evergate_member::cluster::MemberContext;
-use evergate_proto::admin::BackupChunk;
-use evergate_state::{Command, FormatVersion, State};
+use evergate_model::UnixMillis;
+use evergate_proto::admin::{self, BackupChunk, ConfirmBackupRequest};
+use evergate_state::{BackupRecord, Command, MAX_NAME, State};
 use evergate_store::Backup;
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
 
 evergate_catalog::limits! {
     /// Time that a backup waits for earlier commits. With a quorum this takes milliseconds.
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
     /// Age of the last backup at which the doctor warns. The packages make one each day.
-    pub(crate) const MAX_BACKUP_AGE: Duration = Duration::from_secs(7 * 86_400);
+    const MAX_BACKUP_AGE: Duration = Duration::from_secs(7 * 86_400);
 }
 
 /// Size of one backup chunk, in bytes.
 const CHUNK_LEN: usize = 64 << 10;
+
+/// Waits until everything that is committed has been applied here.
+pub(crate) async fn catch_up(node: &MemberContext) -> Result<(), AdminError> {
+    let proposed = timeout(BARRIER_TIMEOUT, node.log.propose(Command::nothing())).await;
+    proposed
+        .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
+        .map_err(|e| AdminError::Unavailable(e.to_string()))?;
+    Ok(())
+}
 
 /// Takes a backup of everything committed before the request.
 ///
@@ -27,15 +40,7 @@ const CHUNK_LEN: usize = 64 << 10;
 pub(super) async fn take(
     node: &Arc<MemberContext>,
 ) -> Result<BoxStream<'static, Result<BackupChunk, AdminError>>, AdminError> {
-    // A no-op entry: once it is applied here, so is everything committed before it.
-    let nothing = Command::PutSas {
-        epoch: 0,
-        records: Vec::new(),
-    };
-    let proposed = tokio::time::timeout(BARRIER_TIMEOUT, node.log.propose(nothing)).await;
-    proposed
-        .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
-        .map_err(|e| AdminError::Unavailable(e.to_string()))?;
+    catch_up(node).await?;
     let cluster = node.replica.cluster();
     let members = cluster
         .members()
@@ -59,23 +64,95 @@ pub(super) async fn take(
         "a backup was taken, with policy version {}",
         backup.state.policy_version()
     );
+    let key = Backup::key_of(&file).map_err(|e| AdminError::Internal(e.to_string()))?;
+    let mut record = Some(record_to_proto(&BackupRecord {
+        key,
+        taken: backup.taken,
+        member: node.name.clone(),
+        file: String::new(),
+        clear_of: blocking(move || clear_of(&backup.state)).await?,
+    }));
     let parts: Vec<_> = file
         .chunks(CHUNK_LEN)
         .map(|part| {
             Ok(BackupChunk {
                 data: part.to_vec(),
+                record: record.take(),
             })
         })
         .collect();
     Ok(futures::stream::iter(parts).boxed())
 }
 
-/// Notes that a backup was stored. The first format version has no place for that.
-pub(super) async fn confirm(node: &MemberContext) -> Result<(), AdminError> {
-    match node.replica.read(State::format_version) >= FormatVersion::SECOND {
-        true => evergate_api::commit(node, Command::NoteBackup(clock::calendar())).await,
-        false => Ok(()),
+/// The date of the latest compromise, if a backup's state has none of the exposed secrets.
+fn clear_of(state: &State) -> Option<UnixMillis> {
+    let secrets = state.secrets_in_use()?;
+    let is_clear = secrets.exposed().is_empty();
+    is_clear.then_some(secrets.exposure.date)
+}
+
+pub(crate) fn record_to_proto(record: &BackupRecord) -> admin::BackupRecord {
+    admin::BackupRecord {
+        key: record.key.to_string(),
+        taken_ms: record.taken.0,
+        member: record.member.clone(),
+        file: record.file.clone(),
+        clear_of_ms: record.clear_of.map(|date| date.0),
     }
+}
+
+fn record_from_proto(record: &admin::BackupRecord) -> Result<BackupRecord, AdminError> {
+    let clipped = |text: &str| {
+        let printable = text.chars().filter(|c| !c.is_control());
+        printable.take(MAX_NAME).collect()
+    };
+    Ok(BackupRecord {
+        key: keys::parse_id("record.key", &record.key)?,
+        taken: UnixMillis(record.taken_ms),
+        member: clipped(&record.member),
+        file: clipped(&record.file),
+        clear_of: record.clear_of_ms.map(UnixMillis),
+    })
+}
+
+/// Notes that a backup was stored. Until an upgrade is finalised, only its time can be noted.
+pub(super) async fn confirm(
+    node: &MemberContext,
+    request: &ConfirmBackupRequest,
+) -> Result<(), AdminError> {
+    if let Some(record) = &request.record {
+        let command = Command::RecordBackup(Box::new(record_from_proto(record)?));
+        match timeout(BARRIER_TIMEOUT, node.replica.propose(vec![command])).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(ProposeError::NotYet(_))) => {}
+            Ok(Err(failed)) => return Err(AdminError::Unavailable(failed.to_string())),
+            Err(_) => return Err(AdminError::TimedOut("no quorum".into())),
+        }
+    }
+    evergate_api::commit(node, Command::NoteBackup(clock::calendar())).await
+}
+
+/// Says why the newest backup would not do for a restore.
+pub(crate) fn fault(node: &MemberContext) -> Option<String> {
+    let Some(age) = age(node) else {
+        return Some("there is no usable backup: none is on record".to_owned());
+    };
+    let unusable = node.replica.read(why_unusable);
+    let unusable = unusable.map(|why| format!("there is no usable backup: the newest {why}"));
+    let days = age.as_secs() / 86_400;
+    unusable.or((age > MAX_BACKUP_AGE).then(|| format!("the last backup is {days} days old")))
+}
+
+fn why_unusable(state: &State) -> Option<String> {
+    let key = state.newest_backup().map(|backup| backup.key);
+    let held = state.held_keys();
+    // A member that has just started has not announced its keys.
+    if let Some(key) = key.filter(|key| !held.is_empty() && !held.contains(key)) {
+        return Some(format!("needs cluster key {key}, which no member has"));
+    }
+    state.is_newest_backup_compromised().then(|| {
+        "has a key or a secret that a compromised member knows. First replace all that `ctl exposure` lists".to_owned()
+    })
 }
 
 /// The age of the last backup.

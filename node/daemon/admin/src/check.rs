@@ -5,7 +5,7 @@ use anyhow::Context;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_host::ports;
 use evergate_interconnect::{TlsError, enrolment::Invitation};
-use evergate_member::{reload, resolver};
+use evergate_member::{own_certificate::is_issued_at_start, reload, resolver};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
 use evergate_store::KeyRing;
@@ -40,7 +40,8 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
 pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
     let member = config.member.as_ref();
     let member = member.context("the configuration has no [member] table")?;
-    let has_certificate = !config.cluster.as_ref().is_some_and(issues_at_start);
+    let issues = |cluster| is_issued_at_start(cluster, &member.name);
+    let has_certificate = !config.cluster.as_ref().is_some_and(issues);
     if let Some(cluster) = &config.cluster {
         if has_certificate {
             reload::credentials_for_start(cluster, &member.name)?;
@@ -76,7 +77,10 @@ pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> V
         .as_ref()
         .and_then(|cluster| credentials(cluster, &member.name));
     found.extend(unusable.map(|text| Subject::Certificate.finding(Severity::Error, text)));
-    if let Some(Err(error)) = config.admin.as_ref().map(ApiTls::new) {
+    let issues = |cluster| is_issued_at_start(cluster, &member.name);
+    let has_certificate = !config.cluster.as_ref().is_some_and(issues);
+    let admin = config.admin.as_ref().filter(|_| has_certificate);
+    if let Some(Err(error)) = admin.map(ApiTls::new) {
         let text = format!("the files of [admin] cannot be used: {error:#}");
         found.push(Subject::Certificate.finding(Severity::Error, text));
     }
@@ -113,14 +117,9 @@ fn source(to: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|at| at.ip())
 }
 
-/// Whether the member has no certificate yet, and will issue one when it starts.
-fn issues_at_start(cluster: &ClusterConfig) -> bool {
-    cluster.ca_key.is_some() && !cluster.cert.exists()
-}
-
 /// Checks the member's credential files and returns the problem, if any.
 fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
-    if issues_at_start(cluster) {
+    if is_issued_at_start(cluster, name) {
         return None;
     }
     match reload::credentials(cluster) {
@@ -135,7 +134,8 @@ pub fn wrong_credentials(cluster: &ClusterConfig, name: &str) -> Option<String> 
     let wrong = credentials
         .check(name, cluster.arbiters.contains(name))
         .err()?;
-    if cluster.ca_key.is_some() && matches!(wrong, TlsError::OutOfDate(_)) {
+    let is_out_of_date = matches!(wrong, TlsError::OutOfDate(_));
+    if (cluster.ca_key.is_some() && is_out_of_date) || is_issued_at_start(cluster, name) {
         return None;
     }
     Some(format!(

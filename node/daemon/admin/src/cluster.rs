@@ -9,8 +9,8 @@ use evergate_model::GatewayId;
 use evergate_proto::{
     admin::{
         ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
-        ListKeysResponse, ListMembersRequest, ListMembersResponse, Member, MemberKey, MemberStage,
-        MoveGatewayRequest, MoveGatewayResponse,
+        ListMembersRequest, ListMembersResponse, Member, MemberStage, MoveGatewayRequest,
+        MoveGatewayResponse,
     },
     forward::{call_reply::Result as Answer, call_request::Call},
 };
@@ -103,27 +103,6 @@ pub(super) fn members_here(node: &MemberContext) -> ListMembersResponse {
     });
     members.sort_by(|a, b| a.name.cmp(&b.name));
     ListMembersResponse { members }
-}
-
-/// The cluster keys.
-pub(super) fn keys(node: &MemberContext) -> ListKeysResponse {
-    let keys = node.replica.read(|state| {
-        let of = |name: &str| {
-            let keys = state.keys_of(name).cloned().unwrap_or_default();
-            let name = name.to_owned();
-            let has = keys.has.into_iter().enumerate();
-            let all = has.map(move |(n, key)| MemberKey {
-                member: name.clone(),
-                key: key.to_string(),
-                used: state.sealing_key() == Some(key),
-                first: n == 0,
-                needed: keys.needs.contains(&key),
-            });
-            all.collect::<Vec<_>>()
-        };
-        state.members().flat_map(|(name, _)| of(name)).collect()
-    });
-    ListKeysResponse { keys }
 }
 
 /// Returns whether a Raft member is joining or leaving.

@@ -153,7 +153,7 @@ fn describe(kind: SecretKind) -> (&'static str, &'static str) {
     match kind {
         SecretKind::ClusterKey => (
             "a cluster key that is held by",
-            "Follow \"Rotating the cluster key\" in the manual, up to `evergate keygen --prune`.",
+            "Run `ctl keys rotate`, and then `ctl keys prune`.",
         ),
         SecretKind::UsersCa => (
             "the key of the users' CA",

@@ -3,7 +3,7 @@
 use crate::{
     blocked, capture, cluster,
     doctor::{self, Doctor},
-    failures, health, listing, members, observed, operations,
+    failures, health, keys, listing, members, observed, operations,
 };
 use evergate_api::AdminError;
 use evergate_catalog::log;
@@ -133,6 +133,18 @@ async fn answer(
         ) => {
             said("change the membership");
             members::run_as_leader(&node.context, call).await
+        }
+        Some(Call::AdvanceKeyRotation(_)) => Ok(Answer::AdvanceKeyRotation(
+            keys::rotation::spread(node).await,
+        )),
+        Some(Call::AddKey(request)) => {
+            let done = keys::files::add_here(node, request).await;
+            done.map(Answer::KeyFile)
+        }
+        Some(Call::RemoveKeys(request)) => {
+            said("remove cluster keys");
+            let done = keys::files::remove_here(node, &request).await;
+            done.map(Answer::KeyFile)
         }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(

@@ -24,6 +24,7 @@ mod forwarded;
 pub mod health;
 mod history;
 mod host;
+mod keys;
 mod listing;
 mod log_events;
 mod log_filter;

@@ -15,7 +15,7 @@ use crate::{
     },
     connections,
     doctor::{self, Doctor},
-    events, forward, health, listing, log_filter, members,
+    events, forward, health, keys, listing, log_filter, members,
     peer_settings::{self, VENDORS},
     pki, pools, redirect,
     reload::{self, Reloader},
@@ -265,7 +265,29 @@ impl Admin for AdminService {
     }
 
     async fn list_keys(&self, _: Request<ListKeysRequest>) -> Reply<ListKeysResponse> {
-        Ok(Response::new(cluster::keys(&self.node)))
+        Ok(Response::new(keys::list(&self.node)))
+    }
+
+    async fn begin_key_rotation(
+        &self,
+        request: Request<BeginKeyRotationRequest>,
+    ) -> Reply<BeginKeyRotationResponse> {
+        self.audited(request, |node, _| keys::rotation::begin(node))
+            .await
+    }
+
+    async fn advance_key_rotation(
+        &self,
+        _: Request<AdvanceKeyRotationRequest>,
+    ) -> Reply<KeyRotation> {
+        Ok(Response::new(
+            keys::rotation::advance(self.active()?).await?,
+        ))
+    }
+
+    async fn prune_keys(&self, request: Request<PruneKeysRequest>) -> Reply<PruneKeysResponse> {
+        let prune = |_, request| keys::pruning::prune(&self.node, request);
+        self.audited(request, prune).await
     }
 
     async fn list_gateways(&self, _: Request<ListGatewaysRequest>) -> Reply<ListGatewaysResponse> {
@@ -350,9 +372,9 @@ impl Admin for AdminService {
 
     async fn confirm_backup(
         &self,
-        _: Request<ConfirmBackupRequest>,
+        request: Request<ConfirmBackupRequest>,
     ) -> Reply<ConfirmBackupResponse> {
-        backup::confirm(self.active()?).await?;
+        backup::confirm(self.active()?, request.get_ref()).await?;
         Ok(Response::new(ConfirmBackupResponse {}))
     }
 

@@ -185,7 +185,8 @@ subjects! {
     /// expired or will soon. Or an [ACME certificate](certificates.md#acme) cannot be ordered.
     Certificate = "certificate",
         "Renew the certificate, or remove the cause of the failed order.";
-    /// No symptom yet. The last [backup](recovery.md#backing-up) is more than a week old.
+    /// No symptom yet. There is no [usable backup](recovery.md#backing-up), or the last one is more
+    /// than a week old.
     Backup = "backup", "Run `evergate ctl backup`, and see `systemctl status evergate-backup`.";
     /// No symptom, but an attacker can get in. A secret that a
     /// [compromised member](compromise.md) knows is still in use.
@@ -196,9 +197,10 @@ subjects! {
     /// No symptom. Members run different releases, or an [upgrade](upgrades.md) is not finalised.
     Version = "version",
         "Upgrade the remaining members, and finalise the upgrade.";
-    /// No symptom. Members have different cluster keys, or a key file is unusable.
+    /// No symptom. Members have different cluster keys, a key file is unusable, or a
+    /// [rotation](keys.md#rotating-the-cluster-key) is not finished.
     Keys = "keys",
-        "Give all members the same key files.";
+        "Give all members the same key files, or finish the rotation.";
     /// No symptom. A member is drained, so it gets no gateway that another can serve.
     Placement = "placement",
         "Undo the drain when the maintenance is over.";

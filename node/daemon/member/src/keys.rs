@@ -86,10 +86,11 @@ mod tests {
         let ring = KeyRing::from(first);
         let old = ring.ids()[0];
         assert_eq!(take(&ring, &path, &[old]).unwrap(), None);
-        ClusterKey::add_to_file(&path).unwrap();
+        let new = ClusterKey::generate().unwrap();
+        new.add_to_file(&path).unwrap();
         let both = take(&ring, &path, &[old]).unwrap().unwrap();
         assert!(both.len() == 2 && both[1] == old);
-        ClusterKey::prune_file(&path).unwrap();
+        fs::write(&path, new.reveal()).unwrap();
         let error = take(&ring, &path, &[old]).unwrap_err().to_string();
         assert!(
             error.contains(&old.to_string()) && error.contains("still needed"),

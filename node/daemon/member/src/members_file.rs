@@ -3,7 +3,6 @@
 //! The file is derived from Raft's membership. It is read only to find the cluster without that: at
 //! the first start of a new member, after the loss of the state, and before a restore.
 
-use anyhow::{Context, ensure};
 use evergate_catalog::log;
 use evergate_cluster::raft::Cluster;
 use evergate_config::{ClusterConfig, is_member_address};
@@ -13,26 +12,21 @@ use std::{fs, io, path::PathBuf};
 
 /// Makes the members that the file lists those to `join`. If it lists none, nothing changes.
 ///
-/// # Errors
-/// If the file exists and cannot be read, or has anything but addresses.
-pub fn read_into(config: &mut ClusterConfig) -> anyhow::Result<()> {
-    let Some(path) = &config.members_file else {
-        return Ok(());
+/// What is damaged counts as lost: a member with its state needs no file and writes it again, and
+/// one without has no permit to found a second cluster.
+pub fn read_into(config: &mut ClusterConfig) {
+    let Some(Ok(bytes)) = config.members_file.as_ref().map(fs::read) else {
+        return;
     };
-    let text = match fs::read_to_string(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        read => read.with_context(|| format!("cannot read {}", path.display()))?,
-    };
-    for address in text.split_whitespace() {
-        ensure!(
-            is_member_address(address),
-            "{} has {address:?}, expected a host and a port. A member that has its state needs no such file: delete it",
-            path.display()
-        );
+    let text = String::from_utf8_lossy(&bytes);
+    for address in text.split_whitespace().filter(|word| is_intact(word)) {
         config.join.push(address.to_owned());
         config.members.clear();
     }
-    Ok(())
+}
+
+fn is_intact(address: &str) -> bool {
+    address.bytes().all(|c| c.is_ascii_graphic()) && is_member_address(address)
 }
 
 /// The file of a running member.
@@ -78,5 +72,29 @@ impl MembersFile {
         }
         self.is_failing = written.is_err();
         self.written = written.ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_intact_addresses_of_a_damaged_file_count() {
+        let directory = tempfile::tempdir().unwrap();
+        let text = "[member]\nname = 'm'\n[cluster]\nlisten = '192.0.2.11:4510'\n\
+                    members_file = 'members'\n\
+                    ca = 'ca.pem'\nca_key = 'ca.key'\ncert = 'm.pem'\nkey = 'm.key'\n\
+                    [gateways.default]\nouter = ['192.0.2.2/24']\n";
+        let joined = |content: &[u8]| {
+            fs::write(directory.path().join("members"), content).unwrap();
+            let config = evergate_config::parse(text, directory.path()).unwrap();
+            let mut cluster = config.cluster.unwrap();
+            read_into(&mut cluster);
+            cluster.join
+        };
+        assert!(joined(&[0; 32]).is_empty());
+        let partly = joined(b"\0\xff2.12:4510\n192.0.2.13:4510\n192.0");
+        assert_eq!(partly, ["192.0.2.13:4510"]);
     }
 }

@@ -12,7 +12,7 @@ use evergate_provision::{
     files::read_certificate,
     pki::{self, PemPair},
 };
-use std::fs;
+use std::{fs, path::Path};
 use zeroize::Zeroizing;
 
 /// Describes the member's or the CA's certificate if it is not valid now.
@@ -25,9 +25,28 @@ pub(crate) fn fault(config: &ClusterConfig, now: UnixMillis) -> Option<String> {
     })
 }
 
-/// Writes a new certificate for the member's key, unless `cert` is for that key and lasts as long
-/// as the CA. Does nothing without `ca_key`. A failure is logged, since the present certificate may
-/// be usable.
+/// Whether the member's certificate is missing or unusable, and its start will replace it.
+pub fn is_issued_at_start(config: &ClusterConfig, name: &str) -> bool {
+    config.ca_key.as_ref().is_some_and(|ca_key| {
+        !config.cert.exists() || (!is_usable(config, name) && certify(config, ca_key, name).is_ok())
+    })
+}
+
+fn is_usable(config: &ClusterConfig, name: &str) -> bool {
+    crate::reload::credentials_for_start(config, name).is_ok()
+}
+
+/// A certificate for the member's key, in PEM.
+fn certify(config: &ClusterConfig, ca_key: &Path, name: &str) -> anyhow::Result<String> {
+    let key = fs::read_to_string(&config.key).map(Zeroizing::new);
+    let key = key.with_context(|| config.key.display().to_string())?;
+    let authority = PemPair::read(&config.ca, ca_key)?;
+    Ok(pki::certify_member(&authority, name, &key)?)
+}
+
+/// Writes a new certificate for the member's key, unless `cert` is usable and lasts as long as the
+/// CA. Does nothing without `ca_key`. A failure is logged, since the present certificate may be
+/// usable.
 pub(crate) fn issue_if_needed(config: &ClusterConfig, name: &str) {
     let Some(ca_key) = &config.ca_key else {
         return;
@@ -37,14 +56,11 @@ pub(crate) fn issue_if_needed(config: &ClusterConfig, name: &str) {
             .map(|found| (found.not_before, found.not_after))
             .ok()
     };
-    let is_usable = crate::reload::credentials(config).is_ok_and(|own| own.tls(name).is_ok());
-    if is_usable && validity(&config.cert) == validity(&config.ca) {
+    if is_usable(config, name) && validity(&config.cert) == validity(&config.ca) {
         return;
     }
     let renew = || {
-        let key = fs::read_to_string(&config.key).map(Zeroizing::new);
-        let key = key.with_context(|| config.key.display().to_string())?;
-        let certificate = pki::certify_member(&PemPair::read(&config.ca, ca_key)?, name, &key)?;
+        let certificate = certify(config, ca_key, name)?;
         write_anew(&config.cert, certificate.as_bytes(), Readers::Everybody)
             .with_context(|| config.cert.display().to_string())
     };
@@ -98,5 +114,20 @@ mod tests {
         let key = pki::generate_key().unwrap();
         write_anew(&config.key, key.as_bytes(), Readers::Owner).unwrap();
         assert!(issued().spki != first.spki);
+        let whole = fs::read(&config.cert).unwrap();
+        // A letter near the end is a part of the signature.
+        let mut forged = whole.clone();
+        let letter = forged.iter_mut().rev().skip(36).find(|c| **c != b'\n');
+        let letter = letter.unwrap();
+        *letter = if *letter == b'A' { b'B' } else { b'A' };
+        for damaged in [&[][..], &[0; 600], &whole[..200], &forged] {
+            fs::write(&config.cert, damaged).unwrap();
+            assert!(is_issued_at_start(&config, "m"));
+            issued();
+            assert!(!is_issued_at_start(&config, "m"));
+        }
+        // No certificate mends a damaged key.
+        fs::write(&config.key, "").unwrap();
+        assert!(!is_issued_at_start(&config, "m"));
     }
 }

@@ -1,5 +1,6 @@
 //! The privileges that a member keeps, chosen by its configuration.
 
+use crate::key_file;
 use evergate_catalog::log;
 use evergate_config::{Config, HookMode, MemberTable, RealtimeSetting, ResolverKind};
 use evergate_confinement::{
@@ -106,10 +107,11 @@ impl Privileges {
         });
 
         let file = config.file.as_deref().map(path::absolute).transpose()?;
-        let rules = HookRules::new([secrets, state].concat(), &member.hook_dirs)
+        let keys = Vec::from_iter(key_file::own_directory(&member.key_file));
+        let rules = HookRules::new([secrets, state, keys.clone()].concat(), &member.hook_dirs)
             .with_configuration(file.and_then(|file| Some(file.parent()?.to_owned())));
         let launcher = launcher(member.hooks, &rules, has_tools)?;
-        let written = [written, logs, KERNEL_FILES.map(PathBuf::from).into()].concat();
+        let written = [written, logs, keys, KERNEL_FILES.map(PathBuf::from).into()].concat();
         let landlock = files::write_only(&written, &sockets);
         let seccomp = match has_fencer {
             true => seccomp,

@@ -42,10 +42,7 @@ impl RecoveryContext {
             !config.is_arbiter(),
             "an arbiter cannot read the state: run this on a member that has the cluster key"
         );
-        config
-            .cluster
-            .iter_mut()
-            .try_for_each(members_file::read_into)?;
+        config.cluster.iter_mut().for_each(members_file::read_into);
         let member = config.member.clone();
         let member = member.context("the configuration has no [member] table")?;
         // A killed member leaves protected routes behind. Without the mark, other members would

@@ -1,8 +1,8 @@
 //! A running member: its components and its shutdown.
 
 use crate::{
-    cluster::MemberContext, credentials::MemberAuthenticator, hooks::MemberHooks, radius::Radius,
-    resolver::ResolverStatus, streamed::Streams,
+    cluster::MemberContext, credentials::MemberAuthenticator, hooks::MemberHooks,
+    key_file::KeyFile, radius::Radius, resolver::ResolverStatus, streamed::Streams,
 };
 use evergate_catalog::log;
 use evergate_host::remove_lasting_tables;
@@ -29,6 +29,8 @@ pub struct RunningMember {
     pub streams: Streams,
     /// The directory of the member's log.
     pub state_dir: PathBuf,
+    /// The file with the cluster keys.
+    pub key_file: KeyFile,
     /// Programs notified of Child SAs and gateways.
     pub(crate) hooks: MemberHooks,
     /// Whether protected packets stay blocked after shutdown.
@@ -45,6 +47,7 @@ evergate_sync::send_and_sync!(RunningMember {
     resolver,
     streams,
     state_dir,
+    key_file,
     hooks,
     keep_closed,
     filters

@@ -165,6 +165,8 @@ impl State {
             Command::AdvanceOrder(attempt, step) => self.advance_order(attempt, step),
             Command::ChangePki(revision, change) => self.change_pki(*revision, change),
             Command::NoteBackup(calendar) => Ok(self.note_backup(*calendar)),
+            Command::RecordBackup(backup) => Ok(self.record_backup(backup)),
+            Command::BeginKeyRotation => self.begin_key_rotation(),
             Command::DeclareCompromise(compromise) => Ok(self.declare_compromise(compromise)),
             Command::RenewCertificate(name) => self.renew_certificate(name),
             Command::RotateSecret {

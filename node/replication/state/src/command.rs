@@ -474,6 +474,11 @@ pub enum Command {
     /// Ends all SAs, voids all tokens, sessions and devices, replaces the cluster-wide secrets and
     /// ACME's keys, and notes all other secrets as [exposed](crate::Exposure).
     DeclareCompromise(Box<crate::Compromise>),
+    /// Begins a rotation of the cluster key, unless one is under way.
+    BeginKeyRotation,
+    /// Does what [`Command::NoteBackup`] does, and keeps the record. A backup with the new key ends
+    /// a rotation, once no member needs another key.
+    RecordBackup(Box<crate::BackupRecord>),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -682,6 +687,12 @@ pub enum Refusal {
     /// A change of an account is refused.
     #[error(transparent)]
     SignIn(crate::SignInRefusal),
+    /// The key files have no room for a new key.
+    #[error(
+        "a key file holds {} keys at most: run `ctl keys prune` first",
+        crate::MAX_KEYS
+    )]
+    KeyFileFull,
 }
 
 impl Refusal {

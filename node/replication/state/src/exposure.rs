@@ -74,6 +74,11 @@ impl Exposure {
         self.secrets.contains(&fingerprint(secret))
     }
 
+    /// Whether a compromised member had this cluster key.
+    pub(crate) fn has_key(&self, key: KeyId) -> bool {
+        self.cluster_keys.contains(&key)
+    }
+
     /// The name of the first entry in which a change of the policy takes an exposed secret into
     /// use again. The time grows with the size of the change.
     pub fn revived<'p>(&self, before: &Policy, after: &'p Policy) -> Option<&'p str> {

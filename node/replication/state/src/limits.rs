@@ -55,8 +55,11 @@ evergate_catalog::limits! {
     /// 4303 appendix A2).
     pub const MAX_EXTENSION: u64 = 1 << 26;
 
-    /// Cluster keys of a member at a time. A rotation needs two.
+    /// Cluster keys of a member at a time. A rotation needs two, and retired keys take the rest.
     pub const MAX_KEYS: usize = 4;
+
+    /// Backups of one cluster key that are on record. Earlier ones are only counted.
+    pub const MAX_BACKUPS_PER_KEY: usize = 64;
 
     /// Outstanding join tokens. A cluster grows by only a few members at a time.
     pub const MAX_INVITATIONS: usize = 16;

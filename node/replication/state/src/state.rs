@@ -174,6 +174,8 @@ pub(crate) struct Body {
     /// Follows the last backup in a snapshot.
     #[serde(skip)]
     pub(crate) exposure: Option<Arc<crate::Exposure>>,
+    #[serde(skip)]
+    pub(crate) key_uses: crate::key_uses::KeyUses,
 }
 
 impl State {

@@ -124,6 +124,14 @@ impl Backup {
         Ok(out)
     }
 
+    /// The key that a file is sealed with.
+    ///
+    /// # Errors
+    /// If the file is invalid or damaged.
+    pub fn key_of(file: &[u8]) -> Result<KeyId, BackupError> {
+        unwrap(file).map(|(key, _)| key)
+    }
+
     /// Reads a file.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use base16ct::HexDisplay;
 use base64ct::{Base64Unpadded, Encoding};
 use evergate_files::Readers;
 use evergate_model::is_private_file;
-use evergate_state::MAX_KEYS;
+use evergate_state::{KeyId, MAX_KEYS};
 use std::{
     fmt::{self, Write as _},
     fs,
@@ -55,6 +55,12 @@ pub enum ClusterKeyError {
     /// The file holds no key, or too many.
     #[error("cluster key {path}: expected 1 to {MAX_KEYS} keys, each on a line")]
     Count {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The file has no room for another key.
+    #[error("cluster key {path} has {MAX_KEYS} keys, the maximum: run `ctl keys prune` first")]
+    Full {
         /// The file.
         path: PathBuf,
     },
@@ -147,26 +153,46 @@ impl ClusterKey {
         file_text(std::slice::from_ref(self))
     }
 
-    /// First step of a rotation: prepends a new key to the file, keeping only the previous first
-    /// key after it. The file is replaced atomically.
-    ///
-    /// # Errors
-    /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
-    pub fn add_to_file(path: &Path) -> Result<Self, ClusterKeyError> {
-        let former = Self::from_file(path)?;
-        let key = Self::generate()?;
-        replace_file(path, &[key.clone(), former])?;
-        Ok(key)
+    /// The key's ID, which reveals nothing about the key.
+    pub fn id(&self) -> KeyId {
+        crate::keyring::id_of(self)
     }
 
-    /// Last step of a rotation: removes all but the first key. The file is replaced atomically.
+    /// Makes this key the first of a file, which keeps all its other keys. The file is replaced
+    /// atomically, and keeps its owner and its mode.
     ///
     /// # Errors
-    /// As for [`ClusterKey::from_file`]; or if the file cannot be replaced.
-    pub fn prune_file(path: &Path) -> Result<Self, ClusterKeyError> {
-        let key = Self::from_file(path)?;
-        replace_file(path, std::slice::from_ref(&key))?;
-        Ok(key)
+    /// As for [`ClusterKey::from_file`]; or if the file is full, or cannot be replaced.
+    pub fn add_to_file(&self, path: &Path) -> Result<(), ClusterKeyError> {
+        let path = &path.canonicalize().map_err(at(path))?;
+        let text = file_text(&self.before_those_of(path)?);
+        evergate_files::write(path, text.as_bytes(), Readers::Service).map_err(at(path))
+    }
+
+    /// This key, followed by the other keys of a file.
+    ///
+    /// # Errors
+    /// As for [`ClusterKey::from_file`]; or if the file has no room for this key.
+    pub fn before_those_of(&self, path: &Path) -> Result<Vec<Self>, ClusterKeyError> {
+        let mut keys = Self::all_from_file(path)?;
+        keys.retain(|key| key.id() != self.id());
+        if keys.len() >= MAX_KEYS {
+            return Err(ClusterKeyError::Full {
+                path: path.to_owned(),
+            });
+        }
+        keys.insert(0, self.clone());
+        Ok(keys)
+    }
+
+    /// The content of a file with these keys.
+    pub fn reveal_all(keys: &[Self]) -> Zeroizing<String> {
+        file_text(keys)
+    }
+
+    /// Reads what [`ClusterKey::reveal`] has written.
+    pub fn from_text(text: &str) -> Option<Self> {
+        parse(text.trim_ascii().as_bytes()).map(Self)
     }
 
     /// The key itself.
@@ -194,11 +220,6 @@ fn file_text(keys: &[ClusterKey]) -> Zeroizing<String> {
         let _ = writeln!(text, "{:x}", HexDisplay(&*key.0));
     }
     text
-}
-
-/// Replaces a file atomically. The file keeps its owner and its mode.
-fn replace_file(path: &Path, keys: &[ClusterKey]) -> Result<(), ClusterKeyError> {
-    evergate_files::write(path, file_text(keys).as_bytes(), Readers::Service).map_err(at(path))
 }
 
 /// A key in hexadecimal digits, or in Base64 (RFC 4648 §4) with or without padding.
@@ -282,6 +303,20 @@ mod tests {
             let error = ClusterKey::from_file(&path).unwrap_err();
             assert!(matches!(error, ClusterKeyError::Count { .. }), "{error}");
         }
+    }
+
+    #[test]
+    fn a_new_key_displaces_no_other_and_keeps_a_link() {
+        let (dir, path) = file(&"00".repeat(32), 0o600);
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        let add = |n| ClusterKey::from_bytes([n; 32]).add_to_file(&link);
+        for n in [1, 2, 3, 3] {
+            add(n).unwrap();
+        }
+        assert!(matches!(add(4), Err(ClusterKeyError::Full { .. })));
+        let keys = ClusterKey::all_from_file(&path).unwrap();
+        assert!(keys.iter().map(|key| key.expose()[0]).eq([3, 2, 1, 0]));
     }
 
     #[test]

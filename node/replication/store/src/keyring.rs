@@ -1,4 +1,4 @@
-//! The cluster keys of a member: one, and during a rotation the one before.
+//! The cluster keys of a member: the current one, and those that rotations have retired.
 //!
 //! All members seal with the key named in the replicated state
 //! ([`State::sealing_key`](evergate_state::State::sealing_key)). A blob is opened with whichever
@@ -95,6 +95,13 @@ impl KeyRing {
     /// The key IDs, with the preferred sealing key first.
     pub fn ids(&self) -> Vec<KeyId> {
         self.lock().keys.iter().map(|(id, _)| *id).collect()
+    }
+
+    /// The key with this ID.
+    pub fn get(&self, id: KeyId) -> Option<ClusterKey> {
+        let inner = self.lock();
+        let found = inner.keys.iter().find(|(other, _)| *other == id);
+        found.map(|(_, key)| key.clone())
     }
 
     /// Replaces the keys. `needed` lists those still required to open stored data.
@@ -197,7 +204,7 @@ impl fmt::Debug for KeyRing {
     }
 }
 
-fn id_of(key: &ClusterKey) -> KeyId {
+pub(crate) fn id_of(key: &ClusterKey) -> KeyId {
     let mut id = [0; 8];
     id.copy_from_slice(&tag(key, b"evergate cluster key name v1")[..8]);
     KeyId(id)

@@ -1,6 +1,6 @@
 //! `evergate ctl backup`.
 
-use super::{Client, CtlArgs, CtlError, error_message, tables, timed};
+use super::{Client, CtlArgs, CtlError, error_message, tables, timed, warned, with_remarks};
 use crate::output;
 use evergate_files::Readers;
 use evergate_proto::admin::{BackupRequest, ConfirmBackupRequest};
@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     num::NonZeroUsize,
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
 };
 
 #[derive(Debug, clap::Args)]
@@ -25,59 +25,105 @@ pub(super) struct BackupArgs {
     keep: Option<NonZeroUsize>,
 }
 
-/// Takes a backup, and writes it to standard output or atomically to a file that must not exist.
+/// The file of a new backup, and the backups that it displaces.
+pub(super) struct Destination {
+    pub(super) file: PathBuf,
+    outdated: Vec<PathBuf>,
+}
+
+impl Destination {
+    /// With `keep`, the place is a directory. Otherwise it is a file that must not exist.
+    pub(super) fn choose(place: &Path, keep: Option<NonZeroUsize>) -> Result<Self, CtlError> {
+        let (file, outdated) = match keep {
+            Some(keep) => {
+                rotation(place, keep).map_err(|e| CtlError::file("list", place.display(), e))?
+            }
+            None => (place.to_owned(), Vec::new()),
+        };
+        let failed = |e| CtlError::file("write", file.display(), e);
+        if !output::is_stdout(&file) && fs::exists(&file).map_err(failed)? {
+            return Err(CtlError::FileExists(file));
+        }
+        Ok(Self { file, outdated })
+    }
+
+    pub(super) fn is_stdout(&self) -> bool {
+        output::is_stdout(&self.file)
+    }
+}
+
+/// A backup that was written.
+pub(super) struct Stored {
+    bytes: usize,
+    /// Whether the cluster has the backup on record. The backup is as good without that.
+    pub(super) confirmation: Result<(), CtlError>,
+}
+
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
     wanted: &BackupArgs,
 ) -> Result<String, CtlError> {
-    let file = wanted.file.as_ref().or(wanted.out.as_ref());
-    let file = file.ok_or(CtlError::Usage("name a file, or - for standard output"))?;
-    let (file, outdated) = &match wanted.keep {
-        Some(keep) => {
-            rotation(file, keep).map_err(|e| CtlError::file("list", file.display(), e))?
-        }
-        None => (file.clone(), Vec::new()),
+    let place = wanted.file.as_ref().or(wanted.out.as_ref());
+    let place = place.ok_or(CtlError::Usage("name a file, or - for standard output"))?;
+    let destination = Destination::choose(place, wanted.keep)?;
+    let Stored {
+        bytes,
+        confirmation,
+    } = store(client, arguments, &destination).await?;
+    let file = destination.file.display().to_string();
+    let line = format!("{bytes} bytes in {file}\n");
+    let result = match destination.is_stdout() {
+        true => String::new(),
+        false => tables::either(
+            arguments.json,
+            &json!({ "bytes": bytes, "file": file }),
+            line,
+        ),
     };
-    let failed = |e: io::Error| CtlError::file("write", file.display(), e);
-    if !output::is_stdout(file) && fs::exists(file).map_err(failed)? {
-        return Err(CtlError::FileExists(file.clone()));
-    }
-    let called = client.backup(timed(arguments, BackupRequest {})).await;
-    let mut chunks = called
-        .map_err(|s| error_message(arguments, &s))?
-        .into_inner();
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunks
-        .message()
-        .await
-        .map_err(|s| error_message(arguments, &s))?
-    {
-        bytes.extend(chunk.data);
-    }
-    if output::is_stdout(file) {
-        output::print_binary(&bytes).map_err(|e| CtlError::file("write", "the backup", e))?;
-        confirm(client, arguments).await;
-        return Ok(String::new());
-    }
-    evergate_files::create(file, &bytes, Readers::Owner).map_err(failed)?;
-    confirm(client, arguments).await;
-    for old in outdated {
-        fs::remove_file(old).map_err(|e| CtlError::file("delete", old.display(), e))?;
-    }
-    let line = format!("{} bytes in {}\n", bytes.len(), file.display());
-    let value = json!({ "bytes": bytes.len(), "file": file.display().to_string() });
-    Ok(tables::either(arguments.json, &value, line))
+    let warnings = Vec::from_iter(confirmation.err().map(|error| error.to_string()));
+    Ok(with_remarks(arguments, result, &warned(&warnings)))
 }
 
-/// Tells the cluster that the backup is stored. If that fails, as with a member of release 0.1.0,
-/// the backup is as good, and the doctor goes by an earlier one.
-async fn confirm(client: &mut Client, arguments: &CtlArgs) {
-    drop(
-        client
-            .confirm_backup(timed(arguments, ConfirmBackupRequest {}))
-            .await,
-    );
+/// Takes a backup, writes it to standard output or atomically to its file, and tells the cluster.
+pub(super) async fn store(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    destination: &Destination,
+) -> Result<Stored, CtlError> {
+    let refused = |status| error_message(arguments, &status);
+    let called = client.backup(timed(arguments, BackupRequest {})).await;
+    let mut chunks = called.map_err(refused)?.into_inner();
+    let mut bytes = Vec::new();
+    let mut record = None;
+    while let Some(chunk) = chunks.message().await.map_err(refused)? {
+        bytes.extend(chunk.data);
+        record = record.or(chunk.record);
+    }
+    let file = &destination.file;
+    let place = if destination.is_stdout() {
+        output::print_binary(&bytes).map_err(|e| CtlError::file("write", "the backup", e))?;
+        "standard output".to_owned()
+    } else {
+        let failed = |e| CtlError::file("write", file.display(), e);
+        evergate_files::create(file, &bytes, Readers::Owner).map_err(failed)?;
+        path::absolute(file).map_err(failed)?.display().to_string()
+    };
+    if let Some(record) = &mut record {
+        record.file = place;
+    }
+    let confirmed = client.confirm_backup(timed(arguments, ConfirmBackupRequest { record }));
+    let confirmation = confirmed.await.map(drop).map_err(|status| {
+        let why = refused(status);
+        CtlError::Refused(format!("the backup is stored, but not on record: {why}"))
+    });
+    for old in &destination.outdated {
+        fs::remove_file(old).map_err(|e| CtlError::file("delete", old.display(), e))?;
+    }
+    Ok(Stored {
+        bytes: bytes.len(),
+        confirmation,
+    })
 }
 
 /// The next file of a directory, and those that it displaces. Backups are numbered and not dated,

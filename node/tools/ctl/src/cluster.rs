@@ -7,9 +7,8 @@ use super::{
 use evergate_files::Readers;
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
-    ListKeysRequest, ListMembersRequest, Member, MemberStage, MoveGatewayRequest,
-    PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, SetMemberAddressRequest,
-    Severity,
+    ListMembersRequest, Member, MemberStage, MoveGatewayRequest, PromoteMemberRequest,
+    RemoveMemberRequest, RemoveMemberResponse, SetMemberAddressRequest, Severity,
 };
 use std::{
     path::{Path, PathBuf},
@@ -237,7 +236,6 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
         CtlCommand::Members => members(client, arguments).await,
         CtlCommand::Member(command) => member(client, arguments, command).await,
         CtlCommand::Gateways => gateways(client, arguments).await,
-        CtlCommand::Keys => keys(client, arguments).await,
         CtlCommand::Move { gateway, member } => {
             move_gateway(client, arguments, gateway, member).await
         }
@@ -372,27 +370,6 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
         true => Err(CtlError::Unhealthy(report)),
         false => Ok(report),
     }
-}
-
-async fn keys(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
-    let request = timed(arguments, ListKeysRequest {});
-    let all = client.list_keys(request).await?.into_inner().keys;
-    let rows = all.iter().map(|k| {
-        let use_of = match (k.used, k.first) {
-            (true, _) => "used",
-            (false, true) => "next",
-            (false, false) => "former",
-        };
-        let needed = if k.needed { "needed" } else { "" };
-        [
-            k.member.clone(),
-            k.key.clone(),
-            use_of.to_owned(),
-            needed.to_owned(),
-        ]
-    });
-    let text = table(["MEMBER", "KEY", "", ""], rows.collect());
-    Ok(arguments.show_all(&all, text))
 }
 
 fn shown(text: &str) -> String {

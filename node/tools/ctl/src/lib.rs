@@ -18,6 +18,7 @@ mod error;
 mod events;
 mod help;
 mod inventory;
+mod keys;
 mod listed;
 mod log_level;
 mod losses;
@@ -33,6 +34,7 @@ mod redirect;
 mod relaying;
 mod remote_access;
 mod resources;
+mod restart;
 mod site;
 mod tables;
 mod upgrade;
@@ -178,8 +180,11 @@ enum CtlCommand {
         /// A level, and levels of modules: "debug", "info,evergate_gateway=debug"
         filter: Option<String>,
     },
-    /// List the members' cluster keys
-    Keys,
+    /// List the members' cluster keys, rotate the key, or remove retired ones
+    Keys {
+        #[command(subcommand)]
+        change: Option<keys::KeysCommand>,
+    },
     /// Back up the cluster's configuration, with secrets but without SAs, to a file sealed with the
     /// cluster key
     Backup(backup::BackupArgs),
@@ -371,11 +376,13 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Wait(_) => unreachable!("it has returned above"),
         CtlCommand::Upgrade { finalize } => upgrade::run(&mut client, arguments, *finalize).await,
         CtlCommand::Trace(wanted) => return observed::trace(&mut client, arguments, wanted).await,
+        CtlCommand::Keys { change } => {
+            return keys::run(&mut client, arguments, change.as_ref()).await;
+        }
         CtlCommand::Doctor => return cluster::doctor(&mut client, arguments).await,
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways
-        | CtlCommand::Keys
         | CtlCommand::Move { .. }
         | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
         CtlCommand::Resource(command) => {

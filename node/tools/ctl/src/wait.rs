@@ -1,10 +1,13 @@
 //! `evergate ctl wait`: waits until a member or its cluster is in a given condition.
 
-use super::{Client, CtlArgs, connect::connect_from, error::CtlError, relaying, tables::either};
+use super::{
+    Client, CtlArgs, connect::connect_from, error::CtlError, relaying, restart, tables::either,
+};
 use evergate_proto::admin::{
     GetClusterHealthRequest, GetClusterHealthResponse, GetStatusRequest, GetStatusResponse,
-    ListKeysRequest, MemberKey,
+    ListKeysRequest, ListMembersRequest, MemberKey,
 };
+use evergate_text::show::now;
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -35,10 +38,12 @@ enum Condition {
     Ready,
     /// So have all voters, and every gateway is served: a member may be restarted
     Healthy,
-    /// All members use a new cluster key, and none needs the former one, which may be pruned
+    /// All members use a new cluster key, and none needs the former one
     Rotated,
     /// The member serves no gateway and has relayed no packet for five seconds: it may be stopped
     Idle,
+    /// A restart of the member leaves a majority, and it is this member's turn
+    Restartable,
 }
 
 impl Condition {
@@ -49,6 +54,7 @@ impl Condition {
             Self::Healthy => "healthy",
             Self::Rotated => "rotated",
             Self::Idle => "idle",
+            Self::Restartable => "restartable",
         }
     }
 }
@@ -58,9 +64,11 @@ impl WaitArgs {
     fn missing(&self, health: GetClusterHealthResponse) -> Vec<String> {
         let mut missing = match self.condition {
             Condition::Ready if !health.not_ready.is_empty() => vec![health.not_ready],
-            Condition::Started | Condition::Ready | Condition::Rotated | Condition::Idle => {
-                Vec::new()
-            }
+            Condition::Started
+            | Condition::Ready
+            | Condition::Rotated
+            | Condition::Idle
+            | Condition::Restartable => Vec::new(),
             Condition::Healthy => health.problems,
         };
         let voters = health.voters;
@@ -86,6 +94,12 @@ impl WaitArgs {
         if matches!(self.condition, Condition::Idle) {
             let status = client.get_status(GetStatusRequest {}).await?;
             missing.extend(activity.note(status.get_ref(), Instant::now()));
+        }
+        if matches!(self.condition, Condition::Restartable) {
+            let own = client.get_status(GetStatusRequest {}).await?.into_inner();
+            let listed = client.list_members(ListMembersRequest {}).await?;
+            let members = &listed.get_ref().members;
+            missing.extend(restart::obstacle(members, &own.member, now()));
         }
         Ok(missing)
     }

@@ -50,7 +50,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Overview(_)
             | CtlCommand::Gateways
             | CtlCommand::Doctor
-            | CtlCommand::Keys
+            | CtlCommand::Keys { change: None }
             | CtlCommand::Console(super::console::ConsoleCommand::Sessions)
             | CtlCommand::Upgrade { finalize: false }
             | CtlCommand::User(super::users::UserCommand::List { .. })

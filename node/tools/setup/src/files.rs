@@ -9,15 +9,17 @@ use nix::unistd::{Group, geteuid};
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
-    path::Path,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
+    path::{Path, PathBuf},
 };
 use zeroize::Zeroizing;
 
 /// The directory of the configuration.
 pub(super) const DIRECTORY: &str = "/etc/evergate";
-/// The cluster key.
+/// The cluster key, or a link to it.
 pub(super) const CLUSTER_KEY: &str = "/etc/evergate/cluster.key";
+/// The cluster key, in a directory of its own, where the member replaces it in a rotation.
+pub(super) const WRITABLE_KEY: &str = "/etc/evergate/keys/cluster.key";
 /// The directory of the cluster CA, which also has this member's private key.
 pub(super) const CLUSTER: &str = "/etc/evergate/cluster";
 /// The member's state.
@@ -47,7 +49,14 @@ pub(super) const JOINING_KEY: &str = "/etc/evergate/joining.key";
 const SERVICE_ACCOUNT: &str = "evergate";
 
 /// What `init` and `join` write, the configuration first.
-pub(super) const WRITTEN: [&str; 5] = [DEFAULT_CONFIG, CLUSTER_KEY, CLUSTER, MEMBERS, SYSCTL];
+pub(super) const WRITTEN: [&str; 6] = [
+    DEFAULT_CONFIG,
+    CLUSTER_KEY,
+    WRITABLE_KEY,
+    CLUSTER,
+    MEMBERS,
+    SYSCTL,
+];
 
 /// The right to change this host's files, and the request that is being carried out.
 pub(super) struct Pending {
@@ -129,6 +138,29 @@ pub(super) fn joining_key() -> anyhow::Result<(Zeroizing<String>, bool)> {
 /// Writes a file of [`CLUSTER`].
 pub(super) fn write_credential(name: &str, content: &[u8]) -> anyhow::Result<()> {
     Ok(write_private(&Path::new(CLUSTER).join(name), content)?)
+}
+
+/// Writes the cluster key where the member can replace it, and links to it.
+pub(super) fn write_cluster_key(content: &[u8]) -> anyhow::Result<()> {
+    let file = Path::new(WRITABLE_KEY);
+    write_private(file, content)?;
+    let directory = file.with_file_name("");
+    share(&directory)?;
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o770)).context(WRITABLE_KEY)?;
+    symlink(file.strip_prefix(DIRECTORY)?, CLUSTER_KEY).context(CLUSTER_KEY)
+}
+
+/// Copies the cluster key, if there is one, to a file that only root reads and no command deletes.
+pub(super) fn set_cluster_key_aside() -> anyhow::Result<Option<PathBuf>> {
+    if !Path::new(CLUSTER_KEY).is_file() {
+        return Ok(None);
+    }
+    let content = Zeroizing::new(fs::read(CLUSTER_KEY).context(CLUSTER_KEY)?);
+    let mut names = (1..u32::MAX).map(|n| Path::new(DIRECTORY).join(format!("former-{n}.key")));
+    let file = names.find(|file| !file.exists()).context(DIRECTORY)?;
+    evergate_files::create(&file, &content, evergate_files::Readers::Owner)
+        .with_context(|| file.display().to_string())?;
+    Ok(Some(file))
 }
 
 /// Lets the member's next start found a cluster.

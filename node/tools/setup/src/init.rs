@@ -2,7 +2,7 @@
 
 use super::{
     HostArgs, console,
-    files::{self, CLUSTER, CLUSTER_KEY, CONSOLE_SETTINGS, Pending, WRITTEN},
+    files::{self, CLUSTER, CONSOLE_SETTINGS, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
     paths::Paths,
@@ -195,7 +195,7 @@ pub fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         let founding = founding.transpose()?;
         service::stop()?;
         pending.begin(&WRITTEN)?;
-        ClusterKey::create_file(Path::new(CLUSTER_KEY))?;
+        files::write_cluster_key(ClusterKey::generate()?.reveal().as_bytes())?;
         let tables = match &founding {
             Some(founding) => founding.inner_probes()? + &founding.write()?,
             None => files::enable_forwarding(false).map(|()| String::new())?,

@@ -2,7 +2,7 @@
 
 use super::{
     HostArgs, block_on, console,
-    files::{self, CLUSTER_KEY, Pending, WRITTEN},
+    files::{self, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
     paths::Paths,
@@ -13,14 +13,12 @@ use evergate_ctl as ctl;
 use evergate_interconnect::{connect, enrolment::Invitation};
 use evergate_process::secrecy::keep_secrets;
 use evergate_proto::cluster::{EnrolReply, EnrolRequest};
-use evergate_provision::files::write_private;
 use ipnet::IpNet;
 use prost::{Message, bytes::Bytes};
 use std::{
     cell::Cell,
     io::{self, Read},
     net::SocketAddr,
-    path::Path,
     time::Duration,
 };
 use tokio::time::timeout;
@@ -215,7 +213,7 @@ impl JoiningHost<'_> {
             files::write_credential(templates::ARBITER_CERTIFICATE, reply.certificate.as_bytes())?;
         } else {
             files::write_credential("ca.key", &reply.authority_key)?;
-            write_private(Path::new(CLUSTER_KEY), &reply.cluster_keys)?;
+            files::write_cluster_key(&reply.cluster_keys)?;
             files::enable_forwarding(has_ipv6)?;
         }
         files::write_members(&reply.addresses)?;

@@ -37,7 +37,7 @@ pub fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
     let all = all.join(", ");
     if !arguments.yes {
         bail!(
-            "nothing was changed. With --yes, the member is stopped, and these are deleted: {all}. Backups need the cluster key. If the cluster lives on, first run `evergate ctl member remove NAME` there"
+            "nothing was changed. With --yes, the member is stopped, and these are deleted: {all}. A copy of the cluster key stays, for the backups. If the cluster lives on, first run `evergate ctl member remove NAME` there"
         );
     }
     let mut daemon = daemon::command().context("nothing was changed")?;
@@ -57,11 +57,18 @@ pub fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
             "nothing was deleted, because `evergate cleanup` has failed"
         );
     }
+    let kept = files::set_cluster_key_aside()?;
     files::empty(Path::new(STATE))?;
     written.into_iter().try_for_each(files::remove)?;
     say(&format!(
         "Deleted {all}. Backups, and anything else in {}, are kept.",
         files::DIRECTORY
     ));
+    if let Some(file) = kept {
+        say(&format!(
+            "The cluster key is now in {}. Delete that file if the cluster lives on, or when no backup needs it.",
+            file.display()
+        ));
+    }
     Ok(())
 }

@@ -1,12 +1,8 @@
 //! Checks of the replicated state: exhausted pools, addresses that both a peer and a member have,
-//! a policy that awaits its confirmation, providers that cannot be used, exposed secrets, and an
-//! old backup.
+//! a policy that awaits its confirmation, providers that cannot be used, exposed secrets, an
+//! unfinished rotation of the cluster key, and the lack of a usable backup.
 
-use crate::{
-    backup::{self, MAX_BACKUP_AGE},
-    compromise, pki, pools,
-    subject::Subject,
-};
+use crate::{backup, compromise, pki, pools, subject::Subject};
 use evergate_member::cluster::MemberContext;
 use evergate_oidc::Providers;
 use evergate_proto::admin::Pool;
@@ -24,16 +20,17 @@ pub(super) async fn failures(
     of_policy.extend(node.replica.read(unchecked));
     of_policy.extend(providers.unusable(&node.policy().access).await);
     of_policy.extend(pki::warnings(node).await);
-    let overdue = backup::age(node).filter(|age| *age > MAX_BACKUP_AGE);
-    let overdue =
-        overdue.map(|age| format!("the last backup is {} days old", age.as_secs() / 86_400));
+    let rotation = node.replica.read(State::is_rotating).then(|| {
+        "a rotation of the cluster key is not finished: `ctl keys rotate` resumes it".to_owned()
+    });
     let of_policy = of_policy.into_iter().map(|text| (Subject::Policy, text));
     let exposed = compromise::shared_warnings(node).await.into_iter();
     of_pools
         .map(|text| (Subject::Pool, text))
         .chain(exposed.map(|text| (Subject::Exposure, text)))
         .chain(of_policy)
-        .chain(overdue.map(|text| (Subject::Backup, text)))
+        .chain(rotation.map(|text| (Subject::Keys, text)))
+        .chain(backup::fault(node).map(|text| (Subject::Backup, text)))
         .collect()
 }
 

@@ -69,6 +69,7 @@ impl Command {
             | Self::NoteBackup { .. }
             | Self::DeclareCompromise { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
+            Self::BeginKeyRotation | Self::RecordBackup(_) => FormatVersion::THIRD,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::ChangePolicy(part) => part.patch.version().max(FormatVersion::SECOND),
             Self::SetUser { user, .. } => user.version(),

@@ -447,6 +447,8 @@ fn each_command_is_in_a_history() {
         Command::NoteBackup(_) => 66,
         Command::ChangePolicy(_) => 67,
         Command::DeclareCompromise(_) => 68,
+        Command::BeginKeyRotation => 69,
+        Command::RecordBackup(_) => 70,
     };
     let entries = [history(), second_format::history()].concat();
     let commands = entries.iter().flat_map(|entry| &entry.commands);

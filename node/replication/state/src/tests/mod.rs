@@ -15,6 +15,7 @@ mod formats;
 mod former_owners;
 mod generations;
 mod host_keys;
+mod key_uses;
 mod keys;
 mod leases;
 mod load;
