@@ -7,7 +7,7 @@ use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, invariant, secs, until};
+use evergate_cluster_tests::{Result, secs, until};
 use serde_json::Value;
 use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
@@ -36,7 +36,7 @@ fn start() -> Result<Trio> {
 }
 
 fn fails(result: Result<String>, parts: &[&str]) -> Result<()> {
-    let said = format!("{:#}", invariant::refused(result)?);
+    let said = format!("{:#}", result.err().context("it has succeeded")?);
     ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
     Ok(())
 }
