@@ -1034,6 +1034,126 @@ impl ::prost::Name for MemberKey {
         "/evergate.admin.v1.MemberKey".into()
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginKeyRotationRequest {}
+impl ::prost::Name for BeginKeyRotationRequest {
+    const NAME: &'static str = "BeginKeyRotationRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.BeginKeyRotationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.BeginKeyRotationRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginKeyRotationResponse {}
+impl ::prost::Name for BeginKeyRotationResponse {
+    const NAME: &'static str = "BeginKeyRotationResponse";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.BeginKeyRotationResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.BeginKeyRotationResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceKeyRotationRequest {}
+impl ::prost::Name for AdvanceKeyRotationRequest {
+    const NAME: &'static str = "AdvanceKeyRotationRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.AdvanceKeyRotationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.AdvanceKeyRotationRequest".into()
+    }
+}
+/// The progress of a rotation of the cluster key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRotation {
+    /// The ID of the new key, once all members seal with it and need no other; else empty.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// What the rotation waits for, in sentences.
+    #[prost(string, repeated, tag = "2")]
+    pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the operator must do, because a member cannot write its key file.
+    #[prost(string, repeated, tag = "3")]
+    pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for KeyRotation {
+    const NAME: &'static str = "KeyRotation";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.KeyRotation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.KeyRotation".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneKeysRequest {
+    /// The IDs of the keys; all retired keys if empty.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only report the keys and their backups.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+impl ::prost::Name for PruneKeysRequest {
+    const NAME: &'static str = "PruneKeysRequest";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.PruneKeysRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.PruneKeysRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PruneKeysResponse {
+    /// The keys that are removed.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<RetiredKey>,
+    /// What the operator must do, because a member has kept the keys.
+    #[prost(string, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for PruneKeysResponse {
+    const NAME: &'static str = "PruneKeysResponse";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.PruneKeysResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.PruneKeysResponse".into()
+    }
+}
+/// A cluster key that no member's state needs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RetiredKey {
+    /// The key's ID.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The latest backups that the key opens, oldest first. Their files may have been deleted.
+    #[prost(message, repeated, tag = "2")]
+    pub backups: ::prost::alloc::vec::Vec<BackupRecord>,
+    /// The number of earlier backups that the key opens.
+    #[prost(uint64, tag = "3")]
+    pub earlier_backups: u64,
+}
+impl ::prost::Name for RetiredKey {
+    const NAME: &'static str = "RetiredKey";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.RetiredKey".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.RetiredKey".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberRequest {
     /// The member's name, which its certificate must have. If name and address are empty, the token is
@@ -1807,8 +1927,12 @@ impl ::prost::Name for BackupRequest {
         "/evergate.admin.v1.BackupRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfirmBackupRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmBackupRequest {
+    /// The record of the first chunk. Without it, only the time is noted, and no key can be pruned.
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<BackupRecord>,
+}
 impl ::prost::Name for ConfirmBackupRequest {
     const NAME: &'static str = "ConfirmBackupRequest";
     const PACKAGE: &'static str = "evergate.admin.v1";
@@ -1836,6 +1960,9 @@ impl ::prost::Name for ConfirmBackupResponse {
 pub struct BackupChunk {
     #[prost(bytes = "vec", tag = "1")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+    /// In the first chunk: what to pass to ConfirmBackup.
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<BackupRecord>,
 }
 impl ::prost::Name for BackupChunk {
     const NAME: &'static str = "BackupChunk";
@@ -1845,6 +1972,35 @@ impl ::prost::Name for BackupChunk {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/evergate.admin.v1.BackupChunk".into()
+    }
+}
+/// What the cluster knows of a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRecord {
+    /// The ID of the cluster key that opens the backup.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The time at which the backup was taken, in milliseconds of Unix time.
+    #[prost(uint64, tag = "2")]
+    pub taken_ms: u64,
+    /// The member that took the backup.
+    #[prost(string, tag = "3")]
+    pub member: ::prost::alloc::string::String,
+    /// The place where the backup is stored, which the caller of ConfirmBackup may set.
+    #[prost(string, tag = "4")]
+    pub file: ::prost::alloc::string::String,
+    /// The time at which the latest compromise was declared, if the backup has none of its secrets.
+    #[prost(uint64, optional, tag = "5")]
+    pub clear_of_ms: ::core::option::Option<u64>,
+}
+impl ::prost::Name for BackupRecord {
+    const NAME: &'static str = "BackupRecord";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.BackupRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.BackupRecord".into()
     }
 }
 /// Commit statistics.
@@ -6907,6 +7063,83 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListKeys"));
             self.inner.unary(req, path, codec).await
         }
+        /// Begins a rotation of the cluster key, unless one is under way. A confirmed backup ends it, once
+        /// AdvanceKeyRotation has returned the new key. FAILED_PRECONDITION if the key files are full.
+        pub async fn begin_key_rotation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BeginKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginKeyRotationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/BeginKeyRotation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "BeginKeyRotation"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Does what can be done now for the rotation that is under way: makes the new key, and has every
+        /// member except arbiters add it to its key file. Repeat the call until it returns the key.
+        pub async fn advance_key_rotation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdvanceKeyRotationRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyRotation>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/AdvanceKeyRotation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("evergate.admin.v1.Admin", "AdvanceKeyRotation"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes retired cluster keys from the members' key files. FAILED_PRECONDITION if the state of a
+        /// member or the newest backup may need one of them.
+        pub async fn prune_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PruneKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PruneKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/PruneKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "PruneKeys"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Creates a single-use join token for a new member, which may replace another.
         pub async fn add_member(
             &mut self,
@@ -9013,6 +9246,30 @@ pub mod admin_server {
             tonic::Response<super::ListKeysResponse>,
             tonic::Status,
         >;
+        /// Begins a rotation of the cluster key, unless one is under way. A confirmed backup ends it, once
+        /// AdvanceKeyRotation has returned the new key. FAILED_PRECONDITION if the key files are full.
+        async fn begin_key_rotation(
+            &self,
+            request: tonic::Request<super::BeginKeyRotationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginKeyRotationResponse>,
+            tonic::Status,
+        >;
+        /// Does what can be done now for the rotation that is under way: makes the new key, and has every
+        /// member except arbiters add it to its key file. Repeat the call until it returns the key.
+        async fn advance_key_rotation(
+            &self,
+            request: tonic::Request<super::AdvanceKeyRotationRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeyRotation>, tonic::Status>;
+        /// Removes retired cluster keys from the members' key files. FAILED_PRECONDITION if the state of a
+        /// member or the newest backup may need one of them.
+        async fn prune_keys(
+            &self,
+            request: tonic::Request<super::PruneKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PruneKeysResponse>,
+            tonic::Status,
+        >;
         /// Creates a single-use join token for a new member, which may replace another.
         async fn add_member(
             &self,
@@ -10734,6 +10991,139 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/BeginKeyRotation" => {
+                    #[allow(non_camel_case_types)]
+                    struct BeginKeyRotationSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::BeginKeyRotationRequest>
+                    for BeginKeyRotationSvc<T> {
+                        type Response = super::BeginKeyRotationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BeginKeyRotationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::begin_key_rotation(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BeginKeyRotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/AdvanceKeyRotation" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdvanceKeyRotationSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::AdvanceKeyRotationRequest>
+                    for AdvanceKeyRotationSvc<T> {
+                        type Response = super::KeyRotation;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdvanceKeyRotationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::advance_key_rotation(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdvanceKeyRotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/PruneKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct PruneKeysSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::PruneKeysRequest>
+                    for PruneKeysSvc<T> {
+                        type Response = super::PruneKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PruneKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::prune_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PruneKeysSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -62,6 +62,14 @@ pub mod call_request {
         TracePacket(crate::admin::TracePacketRequest),
         #[prost(message, tag = "54")]
         SetMemberAddress(crate::admin::SetMemberAddressRequest),
+        /// Sent to a member that has the new cluster key, by one that lacks it.
+        #[prost(message, tag = "55")]
+        AdvanceKeyRotation(crate::admin::AdvanceKeyRotationRequest),
+        /// These two change this member's key file.
+        #[prost(message, tag = "56")]
+        AddKey(super::AddKey),
+        #[prost(message, tag = "57")]
+        RemoveKeys(super::RemoveKeys),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -70,7 +78,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -118,7 +126,30 @@ pub mod call_reply {
         TracePacket(crate::admin::TracePacketResponse),
         #[prost(message, tag = "54")]
         SetMemberAddress(crate::admin::SetMemberAddressResponse),
+        #[prost(message, tag = "55")]
+        AdvanceKeyRotation(crate::admin::KeyRotation),
+        #[prost(message, tag = "56")]
+        KeyFile(super::KeyFileChange),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AddKey {
+    /// The new cluster key itself, as a line of a key file.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveKeys {
+    /// The IDs of the keys.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyFileChange {
+    /// Why the member cannot write its key file; unset if the file is as requested.
+    #[prost(string, optional, tag = "1")]
+    pub unwritable: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The error that this member's administration API would have returned.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
