@@ -50,7 +50,7 @@ fn await_keys(trio: &Trio, count: usize) -> Result<()> {
 
 /// Begins at one member, is held up by the operator's step, and ends at another.
 fn rotate(trio: &Trio, backup: &str) -> Result<()> {
-    let begun = trio.members[0].ctl(&["keys", "rotate", "--timeout", "1", backup]);
+    let begun = trio.members[0].ctl(&["keys", "rotate", "--timeout", "3", backup]);
     fails(begun, &["m3 cannot write", "key file of m1", "resume"])?;
     await_keys(trio, MEMBERS + 2)?;
     let early = trio.members[1].ctl(&["keys", "prune", "--yes"]);
