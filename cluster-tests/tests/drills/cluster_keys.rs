@@ -6,6 +6,7 @@ use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
+use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use serde_json::Value;

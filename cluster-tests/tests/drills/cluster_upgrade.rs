@@ -2,11 +2,9 @@
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Build, Gateway, MEMBERS, Pace, Rollout, Trio};
-use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, secs, until};
 use nix::sys::signal::Signal;
