@@ -104,6 +104,7 @@ const LEFT_OUT: [(&[&str], &str); 14] = [
             "cluster_fragments::",
             "cluster_hooks::",
             "cluster_hybrid::",
+            "cluster_keys::",
             "cluster_kills::",
             "cluster_many::",
             "cluster_membership::",

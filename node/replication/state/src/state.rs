@@ -159,6 +159,7 @@ pub(crate) struct Body {
     /// The cluster's time and the calendar time of the last backup.
     pub(crate) last_backup: Option<(UnixMillis, UnixMillis)>,
     pub(crate) exposure: Option<Arc<crate::Exposure>>,
+    pub(crate) key_uses: crate::key_uses::KeyUses,
 }
 
 impl State {

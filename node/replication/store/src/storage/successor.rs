@@ -9,6 +9,7 @@
 //! files, in steps that can be repeated.
 
 use super::{StoreError, make_dir, snapshot_file::sync_dir};
+use evergate_files::{Readers, write_anew};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -103,7 +104,7 @@ fn move_files(dir: &Path) -> io::Result<()> {
         let present = dir.join(&name);
         if present.exists() && !kept.join(&name).exists() {
             if name == META {
-                fs::hard_link(&present, kept.join(&name))?;
+                write_anew(&kept.join(&name), &fs::read(&present)?, Readers::Owner)?;
             } else {
                 fs::rename(&present, kept.join(&name))?;
             }

@@ -4,6 +4,7 @@ mod commits;
 mod generations;
 mod log;
 mod member;
+mod migration;
 mod rotation;
 
 use crate::progress::Progress;
@@ -27,6 +28,7 @@ pub(crate) const ALL: &[Workload] = &[
     rotation::ROTATION,
     generations::RECOVER,
     generations::RESTORE,
+    migration::MIGRATION,
     log::SHORTENING,
     log::OLD_LAYOUT,
 ];
