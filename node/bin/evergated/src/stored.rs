@@ -47,7 +47,7 @@ pub(crate) fn judge(config: &Config, member: &MemberTable) -> Result<Option<Stri
 
 fn has_other_members(config: &Config) -> bool {
     config.cluster.clone().is_some_and(|mut cluster| {
-        let is_read = members_file::read_into(&mut cluster).is_ok();
-        !is_read || cluster.members.len() > 1 || !cluster.join.is_empty()
+        members_file::read_into(&mut cluster);
+        cluster.members.len() > 1 || !cluster.join.is_empty()
     })
 }

@@ -333,6 +333,39 @@ fn history() -> Vec<Entry> {
     entries.map(entry).collect()
 }
 
+/// A history with each command of format 3.
+fn third_history() -> Vec<Entry> {
+    let backup = crate::BackupRecord {
+        key: KeyId([1; 8]),
+        taken: UnixMillis(500),
+        member: "a".into(),
+        file: "evergate-1.backup".into(),
+        clear_of: None,
+    };
+    let commands = [
+        vec![register("a", 1), announce("a", 1, 3)],
+        keys(),
+        vec![Command::BeginKeyRotation, Command::RecordBackup(Box::new(backup))],
+    ];
+    vec![Entry {
+        at: UnixMillis(1000),
+        commands: commands.concat(),
+    }]
+}
+
+#[test]
+fn the_gate_refuses_only_what_the_previous_release_lacks() {
+    let previous = second_format::history();
+    let mut state = after(&previous);
+    assert!(previous.iter().all(|entry| state.check_format(&entry.commands).is_ok()));
+    let later = [Command::BeginKeyRotation];
+    let said = state.check_format(&later).unwrap_err().to_string();
+    assert!(said.starts_with("this needs version 3"), "{said}");
+    apply(&mut state, announce("a", 1, 3));
+    apply(&mut state, Command::RaiseFormatVersion(FormatVersion::THIRD));
+    assert_eq!(state.check_format(&later), Ok(()));
+}
+
 fn after(entries: &[Entry]) -> State {
     let mut state = State::new();
     for entry in entries {
@@ -397,7 +430,7 @@ fn frozen_samples_are_compatible() {
 
 #[test]
 fn format_3_has_every_command_and_every_part_and_the_previous_release_reads_none() {
-    for entries in [history(), second_format::history()] {
+    for entries in [history(), second_format::history(), third_history()] {
         for entry in &entries {
             let bytes = encoded(entry, FormatVersion::THIRD);
             let read = Entry::decode(&bytes, FormatVersion::THIRD);
@@ -510,8 +543,8 @@ fn each_command_is_in_a_history() {
         Command::BeginKeyRotation => 69,
         Command::RecordBackup(_) => 70,
     };
-    let entries = [history(), second_format::history()].concat();
+    let entries = [history(), second_format::history(), third_history()].concat();
     let commands = entries.iter().flat_map(|entry| &entry.commands);
     let seen = std::collections::BTreeSet::from_iter(commands.map(known));
-    assert_eq!(seen, (0..69).collect());
+    assert_eq!(seen, (0..71).collect());
 }

@@ -168,7 +168,7 @@ async fn an_older_log_is_not_gone_on_with() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("ends at entry 2, but entry 3") && error.contains("move the directory"),
+        error.contains("ends at entry 2, but entry 4") && error.contains("move the directory"),
         "{error}"
     );
 }

@@ -298,20 +298,21 @@ async fn entries_cannot_change_places() {
     taken(&replica).await;
     taken(&replica).await;
     drop(replica);
-    let other = Disk::new();
-    disk.change(|all| other.change(|others| others.clone_from(all)));
-    // Swap whole entries.
-    disk.change(|all| {
-        let second = all[&2].clone();
-        let third = all[&3].clone();
-        all.extend([(2, third), (3, second)]);
-    });
-    let error = open(config(), Storage::Memory(disk)).await.unwrap_err();
+    let swap_whole_entries = || {
+        disk.change(|all| {
+            let second = all[&2].clone();
+            let third = all[&3].clone();
+            all.extend([(2, third), (3, second)]);
+        });
+    };
+    swap_whole_entries();
+    let error = open(config(), Storage::Memory(disk.clone())).await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, JoinError::Store(_)), "{text}");
     assert!(text.contains("entry 2 has the wrong index"), "{text}");
+    swap_whole_entries();
     // Swap only their sealed payloads.
-    other.change(|all| {
+    disk.change(|all| {
         let entry = |n: u64| -> EntryOf<TypeConfig> { postcard::from_bytes(&all[&n]).unwrap() };
         let mut second = entry(2);
         let third = entry(3);
@@ -323,7 +324,7 @@ async fn entries_cannot_change_places() {
         one.sealed = another.sealed.clone();
         all.insert(2, postcard::to_stdvec(&second).unwrap());
     });
-    let error = open(config(), Storage::Memory(other)).await.unwrap_err();
+    let error = open(config(), Storage::Memory(disk)).await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, JoinError::Log(_)), "{text}");
     assert!(
@@ -377,7 +378,8 @@ async fn snapshots_replace_the_log_and_bound_it() {
     let applied = replica.stats().applied;
     let again = open().await;
     assert_eq!(snapshot(&again), before);
-    assert_eq!(again.stats().applied, applied);
+    // Each start begins a term, with an empty entry.
+    assert_eq!(again.stats().applied, applied + 1);
 }
 
 #[tokio::test]
