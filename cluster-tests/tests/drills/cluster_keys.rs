@@ -25,10 +25,10 @@ fn start() -> Result<Trio> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     for n in 0..MEMBERS {
         if n != READ_ONLY {
-            let directory = trio.members[n].dir().join("keys");
+            let directory = trio.members[n].dir().join("own");
             fs::create_dir(&directory)?;
             fs::rename(key_file(&trio, n), directory.join("cluster.key"))?;
-            symlink("keys/cluster.key", key_file(&trio, n))?;
+            symlink("own/cluster.key", key_file(&trio, n))?;
         }
         trio.members[n].spawn(&[])?;
     }
