@@ -44,8 +44,9 @@ fn special_status(error: &anyhow::Error) -> Option<u8> {
     if error.is::<RestartRequired>() {
         return Some(evergate_fencer::TRY_AGAIN);
     }
-    matches!(error.downcast_ref(), Some(JoinError::FoundedBefore(_)))
-        .then_some(UnusableFile::STATUS)
+    let error: &JoinError = error.downcast_ref()?;
+    let is_final = matches!(error, JoinError::FoundedBefore(_)) || error.needs_other_release();
+    is_final.then_some(UnusableFile::STATUS)
 }
 
 /// Reads the configuration, and checks the files that it names.
@@ -59,7 +60,7 @@ fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
     config
         .cluster
         .iter_mut()
-        .try_for_each(evergate_member::members_file::read_into)?;
+        .for_each(evergate_member::members_file::read_into);
     check_start_files(&config)?;
     Ok(config)
 }

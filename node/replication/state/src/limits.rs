@@ -55,8 +55,11 @@ evergate_catalog::limits! {
     /// 4303 appendix A2).
     pub const MAX_EXTENSION: u64 = 1 << 26;
 
-    /// Cluster keys of a member at a time. A rotation needs two.
+    /// Cluster keys of a member at a time. A rotation needs two, and retired keys take the rest.
     pub const MAX_KEYS: usize = 4;
+
+    /// Backups of one cluster key that are on record. Earlier ones are only counted.
+    pub const MAX_BACKUPS_PER_KEY: usize = 64;
 
     /// Outstanding join tokens. A cluster grows by only a few members at a time.
     pub const MAX_INVITATIONS: usize = 16;
@@ -125,10 +128,6 @@ evergate_catalog::limits! {
 
     /// Users that the API adds. A quarter more than one cluster is meant to serve.
     pub const MAX_USERS: usize = 250_000;
-
-    /// Users that the API adds until an upgrade from 0.1.0 is finalised. Members of that release
-    /// refuse further ones.
-    pub const MAX_USERS_OF_FIRST_FORMAT: usize = 100_000;
 
     /// Removed users beyond which no new user name is accepted. A removed user that was forgotten
     /// could log in again; existing users can still be removed.

@@ -82,7 +82,7 @@ struct BackupHeader {
     number: u64,
     founded: u64,
     taken: UnixMillis,
-    /// Each name, a space, and the address. Release 0.1.0 writes names, and only prints them.
+    /// Each name, a space, and the address. The oldest backups have only names.
     members: Vec<String>,
 }
 
@@ -122,6 +122,14 @@ impl Backup {
         out.extend(sealed);
         out.extend(crc32fast::hash(&out).to_be_bytes());
         Ok(out)
+    }
+
+    /// The key that a file is sealed with.
+    ///
+    /// # Errors
+    /// If the file is invalid or damaged.
+    pub fn key_of(file: &[u8]) -> Result<KeyId, BackupError> {
+        unwrap(file).map(|(key, _)| key)
     }
 
     /// Reads a file.
@@ -180,7 +188,7 @@ fn read(plain: &[u8]) -> Result<Backup, BackupError> {
         },
         taken: head.taken,
         members: members.collect(),
-        state: State::from_snapshot(state)?,
+        state: State::from_backup(state)?,
     })
 }
 
