@@ -147,7 +147,7 @@ impl Member {
         let mut actions = leadership.decide(state, cx.setup.serving(), self.fenced.clone(), now);
         if let PlacementAction::Assign { epoch, to, .. } = actions.pop()? {
             leading.assigning = Some((self.log.index + 1, epoch));
-            let former = match leadership.former_owner(state, GATEWAY, epoch) {
+            let former = match leadership.former_owner(GATEWAY, epoch) {
                 Some(Command::NoteFormerOwner(tenure, lasts)) => Some((tenure.owner, lasts)),
                 _ => None,
             };

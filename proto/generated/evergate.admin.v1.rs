@@ -956,7 +956,7 @@ pub struct MemberRelease {
     /// The member's name.
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// The release, such as 0.1.0; empty if the member does not answer.
+    /// The release, such as 0.3.0; empty if the member does not answer.
     #[prost(string, tag = "2")]
     pub release: ::prost::alloc::string::String,
     /// The highest version of the replicated format that the member supports; zero if it does not
@@ -1429,7 +1429,7 @@ pub struct Member {
     #[prost(bool, tag = "16")]
     pub arbiter: bool,
     /// The SHA-256 of the member's public key in hexadecimal, and of a second one while the member
-    /// changes its key. Empty until an upgrade from 0.1.0 is finalised.
+    /// changes its key.
     #[prost(string, repeated, tag = "17")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -6601,8 +6601,8 @@ pub mod admin_client {
         /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
         /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
         /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
-        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
-        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
+        /// packets; RESOURCE_EXHAUSTED if there are too many captures; UNAVAILABLE if the serving member
+        /// does not answer, also during the capture.
         pub async fn capture(
             &mut self,
             request: impl tonic::IntoRequest<super::CaptureRequest>,
@@ -8247,7 +8247,7 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates, imports, replaces or retires the users' CA, or revokes its certificates. Returns when
-        /// the policy has the result. Needs a finalised upgrade.
+        /// the policy has the result.
         pub async fn change_users_ca(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeUsersCaRequest>,
@@ -9081,8 +9081,8 @@ pub mod admin_server {
         /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
         /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
         /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
-        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
-        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
+        /// packets; RESOURCE_EXHAUSTED if there are too many captures; UNAVAILABLE if the serving member
+        /// does not answer, also during the capture.
         async fn capture(
             &self,
             request: tonic::Request<super::CaptureRequest>,
@@ -9664,7 +9664,7 @@ pub mod admin_server {
             request: tonic::Request<super::GetUsersCaRequest>,
         ) -> std::result::Result<tonic::Response<super::UsersCa>, tonic::Status>;
         /// Creates, imports, replaces or retires the users' CA, or revokes its certificates. Returns when
-        /// the policy has the result. Needs a finalised upgrade.
+        /// the policy has the result.
         async fn change_users_ca(
             &self,
             request: tonic::Request<super::ChangeUsersCaRequest>,

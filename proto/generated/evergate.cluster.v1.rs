@@ -61,7 +61,7 @@ pub struct HelloReply {
     /// The responder's generation, unless its log is empty.
     #[prost(message, optional, tag = "3")]
     pub generation: ::core::option::Option<Generation>,
-    /// The responder's release, such as 0.1.0.
+    /// The responder's release, such as 0.3.0.
     #[prost(string, tag = "4")]
     pub release: ::prost::alloc::string::String,
     /// The highest version of the replicated format that the responder supports.

@@ -382,10 +382,10 @@ pub struct Readiness {
     /// The IDs of the virtual gateways that the member serves with a valid lease.
     #[prost(uint32, repeated, tag = "2")]
     pub gateways: ::prost::alloc::vec::Vec<u32>,
-    /// The number of log entries that the member has applied; unset in version 0.1.0.
+    /// The number of log entries that the member has applied.
     #[prost(uint64, optional, tag = "3")]
     pub applied: ::core::option::Option<u64>,
-    /// The member's system clock, in milliseconds of Unix time; unset in version 0.1.0.
+    /// The member's system clock, in milliseconds of Unix time.
     #[prost(uint64, optional, tag = "4")]
     pub unix_ms: ::core::option::Option<u64>,
 }
@@ -572,7 +572,7 @@ pub mod forward_client {
             self.inner.unary(req, path, codec).await
         }
         /// Captures an SA that this member serves; it is never forwarded again. Errors are those of the
-        /// administration API. Version 0.1.0 answers UNIMPLEMENTED.
+        /// administration API.
         pub async fn capture(
             &mut self,
             request: impl tonic::IntoRequest<crate::admin::CaptureRequest>,
@@ -625,7 +625,7 @@ pub mod forward_server {
             + std::marker::Send
             + 'static;
         /// Captures an SA that this member serves; it is never forwarded again. Errors are those of the
-        /// administration API. Version 0.1.0 answers UNIMPLEMENTED.
+        /// administration API.
         async fn capture(
             &self,
             request: tonic::Request<crate::admin::CaptureRequest>,

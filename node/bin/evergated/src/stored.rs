@@ -1,8 +1,7 @@
 //! The part of `evergate check` that says whether this program can read a member's state.
 
 use evergate_cluster::raft::{JoinError, StoredFormat, stored_format};
-use evergate_config::{Config, MemberTable};
-use evergate_member::{members_file, policy_file};
+use evergate_config::MemberTable;
 use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, StoreError};
 use std::io::ErrorKind;
@@ -11,43 +10,31 @@ use std::io::ErrorKind;
 ///
 /// # Errors
 /// Says why the member would not start from it.
-pub(crate) fn judge(config: &Config, member: &MemberTable) -> Result<Option<String>, String> {
+pub(crate) fn judge(member: &MemberTable) -> Result<Option<String>, String> {
     // An arbiter has no key, and the other checks report a key file that is unusable.
     let Ok(ring) = KeyRing::from_file(&member.key_file) else {
         return Ok(None);
     };
-    let state = format!("the state in {}", member.state_dir.display());
-    let format = match stored_format(&member.state_dir, &ring) {
+    let said = match stored_format(&member.state_dir, &ring) {
+        Ok(StoredFormat::Empty) => return Ok(None),
+        Ok(StoredFormat::Snapshot(FormatVersion(version))) => {
+            format!("can be read: its snapshot is in format {version}")
+        }
+        Ok(StoredFormat::OnlyLog) => "needs no migration, and has no snapshot yet".to_owned(),
+        Ok(StoredFormat::MigratesAtStart) => {
+            "is from a release before 0.2.0: the next start migrates it, which ends its SAs".into()
+        }
+        Ok(StoredFormat::Unknown(why)) => format!("was not checked: {why}"),
         Err(JoinError::Store(StoreError::Io { source, .. }))
             if source.kind() == ErrorKind::PermissionDenied =>
         {
-            return Ok(Some(format!("{state} was not checked: that needs root")));
+            "was not checked: that needs root".to_owned()
         }
-        Err(error) => return Err(format!("cannot read {state}: {error}")),
-        Ok(StoredFormat::OnlyLog) if policy_file::predates_stamps(member) => StoredFormat::Older,
-        Ok(format) => format,
+        Err(error) => {
+            let directory = member.state_dir.display();
+            return Err(format!("cannot use the state in {directory}: {error}"));
+        }
     };
-    Ok(Some(match format {
-        StoredFormat::Empty => return Ok(None),
-        StoredFormat::OnlyLog => {
-            format!("{state} has no snapshot yet; its log is checked when the member starts")
-        }
-        StoredFormat::Current(FormatVersion(version)) => {
-            format!("{state} can be read: its snapshot is in format {version}")
-        }
-        StoredFormat::Older if has_other_members(config) => {
-            return Err(format!("{state}: {}", JoinError::NotMigrated));
-        }
-        StoredFormat::Older => format!(
-            "{state} is from a release before 0.2.0. If this is the only member, its next start \
-             migrates the state, which ends its SAs"
-        ),
-    }))
-}
-
-fn has_other_members(config: &Config) -> bool {
-    config.cluster.clone().is_some_and(|mut cluster| {
-        members_file::read_into(&mut cluster);
-        cluster.members.len() > 1 || !cluster.join.is_empty()
-    })
+    let directory = member.state_dir.display();
+    Ok(Some(format!("the state in {directory} {said}")))
 }

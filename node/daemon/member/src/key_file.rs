@@ -53,6 +53,14 @@ impl KeyFile {
         }
     }
 
+    /// Loads what an operator has written since the file was last read.
+    pub fn reload(&self) {
+        let _turn = self.turn.lock();
+        if self.path.is_file() {
+            keys::reload(&self.replica, &self.path);
+        }
+    }
+
     /// Makes a key the first of the file, and so the one that this member prefers.
     ///
     /// # Errors

@@ -71,11 +71,6 @@ pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
     })
 }
 
-/// Whether the last release to [note] the file was one before 0.2.0.
-pub fn predates_stamps(member: &MemberTable) -> bool {
-    SeenFile::read(&member.state_dir).is_some_and(|seen| seen.stamps.is_none())
-}
-
 /// Whether a file was [noted](note), and neither it nor a file that it names has been touched
 /// since. None of these files is read.
 pub fn is_noted_as_it_is(file: &Path, state_dir: &Path) -> bool {

@@ -171,7 +171,7 @@ impl RecoveryContext {
             let runtime = tokio::runtime::Builder::new_current_thread().build()?;
             runtime.block_on(stored.migrate(seed.generation, &seed.member))?;
             self.storage.open()?;
-            return say("Start this member, and then the others, which rejoin by themselves\n");
+            return say(AFTER_MIGRATION);
         }
         stored.start_generation(seed)?;
         let number = seed.generation.number;
@@ -228,6 +228,14 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
         !others.is_empty() || stored.superseded().is_some() || stored.needs_migration(),
         "{name} is the only member: it has a quorum by itself, so there is nothing to recover"
     );
+    let is_only_voter = members
+        .iter()
+        .all(|(node, votes)| !votes || node.name == *name);
+    let has_not_run = stored.read(|state| state.members().next().is_none());
+    if is_only_voter && has_not_run && !others.is_empty() && stored.superseded().is_none() {
+        // A further generation would lose the other members, and the tokens.
+        return say(&format!("The state is migrated already. {AFTER_MIGRATION}"));
+    }
     let next = following(
         stored
             .generation()
@@ -309,6 +317,9 @@ const ALTERNATIVES: &str = "While more than half of the voters run, replace a lo
 
 const MIGRATION: &str = "the state is from a release before 0.2.0, and will be migrated: tokens, \
     sign-ins and the other members are kept too\n";
+
+const AFTER_MIGRATION: &str =
+    "Start this member, and then the others, which rejoin by themselves\n";
 
 const NOT_DONE: &str = "Nothing was changed. Virtual gateway addresses would be used twice if a \
      member of the former generation were still running, unreachable from here. If you are \

@@ -55,7 +55,9 @@ pub enum KeyNeeded {
     #[error("the members seal with cluster key {0}")]
     Sealing(KeyId),
     /// A member's disk may have something that only the key opens.
-    #[error("member {1} may still need cluster key {0}: start it, and finish the rotation")]
+    #[error(
+        "the members may still need cluster key {0}, since {1} has not finished a rotation: start all members, and run `ctl keys rotate`"
+    )]
     ByMember(KeyId, String),
     /// No backup is known to open without the key.
     #[error(
@@ -146,7 +148,14 @@ impl State {
 
     pub(crate) fn begin_key_rotation(&mut self) -> Result<Outcome, Refusal> {
         if !self.is_rotating() {
-            let former = self.held_keys();
+            let mut former = self.held_keys();
+            // An operator may have put the new key into a file before the rotation began.
+            let announced = self.members().filter_map(|(name, _)| self.keys_of(name));
+            for next in announced.filter_map(|keys| keys.has.first()) {
+                if self.sealing_key().is_some_and(|sealing| sealing != *next) {
+                    former.remove(next);
+                }
+            }
             if former.len() >= MAX_KEYS {
                 return Err(Refusal::KeyFileFull);
             }

@@ -130,6 +130,17 @@ impl Revisions {
         });
     }
 
+    /// The policy of each version that is in force or can return.
+    pub(crate) fn policies_mut(&mut self) -> impl Iterator<Item = &mut Policy> {
+        let fallback = self.trial.as_mut().map(|trial| &mut trial.fallback);
+        let all = self
+            .former
+            .iter_mut()
+            .chain(fallback)
+            .chain([&mut self.current]);
+        all.map(|revision| Arc::make_mut(&mut revision.policy))
+    }
+
     /// Discards a staged change whose proposer has given up or died.
     pub(crate) fn expire(&mut self, now: UnixMillis) {
         self.staged.take_if(|(staging, _)| staging.deadline <= now);

@@ -19,5 +19,5 @@ pub use keyring::{KeyRing, RingError};
 pub use latency::{Histogram, Latencies};
 pub use storage::{
     Disk, KEPT, Meta, OpenedStore, Peeked, SnapshotStore, Storage, StorageBackend, Store,
-    StoreError, Successor, WritePhase, peek,
+    StoreError, Successor, WritePhase, peek, with_copy,
 };

@@ -183,5 +183,5 @@ fn describe(retired: &RetiredKey) -> String {
     if retired.backups.is_empty() {
         text += "  none\n";
     }
-    text
+    text + "  Backups from before the upgrade to 0.3.0 was finalised are not on record.\n"
 }

@@ -9,7 +9,7 @@ use evergate_proto::forward::{
     call_request::Call,
 };
 use evergate_state::KeyId;
-use evergate_store::ClusterKey;
+use evergate_store::{ClusterKey, ClusterKeyError};
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -75,6 +75,10 @@ fn reply(changed: Result<(), KeyFileError>) -> Result<KeyFileChange, AdminError>
         Ok(()) => Ok(KeyFileChange::default()),
         Err(error @ KeyFileError::Unwritable(..)) => Ok(KeyFileChange {
             unwritable: Some(error.to_string()),
+        }),
+        // A rotation begins only if all files have room, so another new key has taken it.
+        Err(KeyFileError::Unusable(ClusterKeyError::Full { path })) => Ok(KeyFileChange {
+            unwritable: Some(format!("has another new key in {}", path.display())),
         }),
         Err(error) => Err(AdminError::Refused(error.to_string())),
     }

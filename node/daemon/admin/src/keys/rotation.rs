@@ -6,7 +6,7 @@
 
 use super::files::{self, REPLY_TIMEOUT};
 use crate::forward::unexpected_reply;
-use evergate_api::AdminError;
+use evergate_api::{AdminError, blocking};
 use evergate_member::{cluster::MemberContext, running::RunningMember};
 use evergate_proto::{
     admin::{AdvanceKeyRotationRequest, BeginKeyRotationResponse, KeyRotation},
@@ -24,6 +24,9 @@ pub(crate) async fn begin(node: &MemberContext) -> Result<BeginKeyRotationRespon
 
 /// Answers AdvanceKeyRotation.
 pub(crate) async fn advance(node: &RunningMember) -> Result<KeyRotation, AdminError> {
+    // An operator may have just added the new key, and a second one would be in its way.
+    let file = node.key_file.clone();
+    blocking(move || file.reload()).await?;
     if !node.replica.read(State::is_rotating) || new_key_here(node).is_some() {
         return Ok(spread(node).await);
     }

@@ -404,7 +404,9 @@ pub(super) async fn start_when_safe(
     if !alone {
         log.forget_leadership(plan.node);
     }
-    let raft = start_raft(config, plan, log.clone(), machine, peers).await?;
+    // Raft applies what is known to be committed while it starts.
+    let started = start_raft(config, plan, log.clone(), machine, peers).await;
+    let raft = started.map_err(|e| shared.failed.get().map_or(e, JoinError::Log))?;
     if alone {
         lead_alone(config, plan.node, &raft, shared).await?;
     }

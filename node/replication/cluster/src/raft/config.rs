@@ -129,8 +129,8 @@ pub enum JoinError {
     },
     /// The state is from a release before 0.2.0, and has other members.
     #[error(
-        "it is from a release before 0.2.0, with whose members this one cannot run. Nothing was \
-         changed. {MIGRATION_STEP}"
+        "it is from a release before 0.2.0, with whose members this one cannot run. Its own \
+         release still starts from it. {MIGRATION_STEP}"
     )]
     NotMigrated,
     /// Another member runs a release before 0.2.0.

@@ -18,7 +18,7 @@ use super::{
     member_list::{KnownMembers, MemberList},
     rollback,
     transport::{self, MemberClients},
-    types::{Membership, SnapshotMeta, is_arbiter},
+    types::{Membership, RaftNode, SnapshotMeta, is_arbiter},
 };
 use crate::plaintext::Plaintext;
 use bytes::Bytes;
@@ -26,9 +26,9 @@ use evergate_catalog::log;
 use evergate_files::{Readers, write_anew};
 use evergate_model::UnixMillis;
 use evergate_proto::cluster::HelloRequest;
-use evergate_state::{FormatVersion, Migration, SnapshotError, State};
+use evergate_state::Migration;
 use evergate_store::{
-    Generation, KEPT, KeyRing, OpenedStore, Peeked, Storage, Successor, peek,
+    Generation, KEPT, KeyRing, Meta, OpenedStore, Storage, Successor,
     seal::{BlobKind, Sealer},
 };
 use futures::future::join_all;
@@ -46,10 +46,18 @@ use tokio::{runtime::Handle, sync::watch};
 const CONTACTS: &str = "rejoin";
 
 /// What a store has, as far as that can be told without applying its log.
-#[derive(Default)]
 pub(super) struct Inspection {
     pub(super) migration: Option<Migration>,
     membership: Membership,
+}
+
+impl Inspection {
+    /// The store's own node, if it needs a migration and no other member can have a better copy.
+    pub(super) fn migrates_alone(&self, meta: Meta) -> Option<&RaftNode> {
+        let is_alone = self.membership.nodes().count() == 1 && meta.superseded.is_none();
+        let own = self.membership.get_node(&meta.node);
+        own.filter(|_| is_alone && self.migration.is_some())
+    }
 }
 
 /// Looks at a store. Whatever is damaged is left for the caller to find, and to explain.
@@ -124,9 +132,7 @@ pub(super) async fn open(config: &mut RaftConfig) -> Result<OpenedStore, JoinErr
     if dir.join(CONTACTS).exists() {
         fs::remove_file(dir.join(CONTACTS)).map_err(|e| JoinError::System(CONTACTS, e))?;
     }
-    let own = found.membership.get_node(&meta.node);
-    let sole = own.filter(|_| listed.nodes.len() == 1 && meta.superseded.is_none());
-    if let Some(own) = sole.filter(|_| found.migration.is_some()) {
+    if let Some(own) = found.migrates_alone(meta) {
         let stored = OfflineStore::load(opened, &config.storage, &ring).await?;
         stored.migrate(meta.generation.next(now()), own).await?;
         return Ok(config.storage.open()?);
@@ -227,39 +233,4 @@ fn use_contacts(config: &mut RaftConfig, dir: &Path) -> Result<(), JoinError> {
         pins: Vec::new(),
     });
     Ok(())
-}
-
-/// What a state directory's snapshot says about its format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoredFormat {
-    /// There is no state.
-    Empty,
-    /// There is only a log, which cannot be read without writing.
-    OnlyLog,
-    /// A member starts from this format.
-    Current(FormatVersion),
-    /// The state needs a migration.
-    Older,
-}
-
-/// Finds out whether this program can read a state directory. Writes nothing, and works while a
-/// member runs.
-///
-/// # Errors
-/// If the state is damaged, is sealed with another key, or is from a later release.
-pub fn stored_format(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
-    let (number, mut blob) = match peek(dir)? {
-        Peeked::Nothing => return Ok(StoredFormat::Empty),
-        Peeked::NoSnapshot => return Ok(StoredFormat::OnlyLog),
-        Peeked::Snapshot(number, blob) => (number, Plaintext(blob)),
-    };
-    let mut sealer = Sealer::new(ring.clone())?;
-    let plain = sealer
-        .open(BlobKind::Snapshot, number, &mut blob.0)
-        .map_err(|source| JoinError::Snapshot { number, source })?;
-    match split_header(plain).and_then(|(_, state)| State::from_snapshot(state)) {
-        Ok(state) => Ok(StoredFormat::Current(state.format_version())),
-        Err(SnapshotError::NotMigrated) => Ok(StoredFormat::Older),
-        Err(source) => Err(JoinError::SnapshotContent { number, source }),
-    }
 }

@@ -22,6 +22,7 @@
 //! - `reseal`: retires old cluster keys. `releases`: asks the members which release they run.
 //! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
 //!   older one. `migration`: starts one from the state of an old release.
+//!   `stored_format`: tells whether a member would start from a directory.
 //! - `member`: a member's lifecycle. `cluster`: the public handle.
 //!
 //! A proposal completes when it is applied *locally*, regardless of the leader. It is sent to the
@@ -70,6 +71,7 @@ mod rollback;
 #[cfg(feature = "testing")]
 mod samples;
 mod state_stream;
+mod stored_format;
 mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -85,11 +87,11 @@ pub use config::{InterconnectSource, JoinConfig, JoinError, RaftConfig};
 pub use copies::CopyKind;
 pub use log::sealed_proposals;
 pub use measurements::Measured;
-pub use migration::{StoredFormat, stored_format};
 pub use recovery::{NewGeneration, OfflineStore};
 pub use releases::Release;
 pub use renewals::{GrantHandler, RenewalSource};
 pub use state_stream::StreamError;
+pub use stored_format::{StoredFormat, stored_format};
 pub use transport::{
     CaptureChunks, CaptureHandler, DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal,
     LeaseHandler, RelayHandler, StateStreamHandler, StepDownHandler,

@@ -12,7 +12,7 @@ use evergate_cluster::{
 };
 use evergate_interconnect::TlsCredentials;
 use evergate_model::{KeyDigest, MemberKey};
-use evergate_state::{Command, Outcome, TokenClaim};
+use evergate_state::{Outcome, TokenClaim};
 use futures::future::join_all;
 use std::time::Duration;
 use tonic::Code;
@@ -77,7 +77,7 @@ impl Keyed {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_alone_admits_nobody_and_a_removal_revokes_a_key() {
     let (mut keyed, [first, second, arbiter]) = Keyed::start(&["m2"]).await;
-    let forged = keyed.lab.credentials("m1");
+    let forged = keyed.lab.new_credentials("m1");
     for at in [0, 2] {
         assert!(keyed.admits(at, &keyed.own[1], "m1").await);
         assert!(!keyed.admits(at, &forged, "m1").await);
@@ -98,7 +98,11 @@ async fn a_certificate_alone_admits_nobody_and_a_removal_revokes_a_key() {
     settled(&[&first, &arbiter], &[0, 2], &[]).await;
     for at in [0, 2] {
         assert!(!keyed.admits(at, &keyed.own[1], "m1").await);
-        assert!(!keyed.admits(at, &keyed.lab.credentials("m0"), "m0").await);
+        assert!(
+            !keyed
+                .admits(at, &keyed.lab.new_credentials("m0"), "m0")
+                .await
+        );
     }
 }
 
@@ -108,7 +112,7 @@ async fn a_member_that_starts_with_another_key_is_sent_no_entry() {
     kill(third).await;
     take(&first, 1, 1).await;
     let config = RaftConfig {
-        credentials: Some(keyed.lab.credentials("m2")),
+        credentials: Some(keyed.lab.new_credentials("m2")),
         ..keyed.config(2)
     };
     let third = within(Replica::join(config)).await.unwrap();
@@ -121,7 +125,7 @@ async fn a_member_that_starts_with_another_key_is_sent_no_entry() {
 async fn a_running_member_changes_its_key_and_one_that_was_away_learns_of_it() {
     let (mut keyed, [first, second, third]) = Keyed::start(&[]).await;
     kill(third).await;
-    let former = std::mem::replace(&mut keyed.own[1], keyed.lab.credentials("m1"));
+    let former = std::mem::replace(&mut keyed.own[1], keyed.lab.new_credentials("m1"));
     second.cluster().renew_credentials(&keyed.own[1]).unwrap();
     keyed.is_listed(1, &[&first, &second]).await;
     assert!(!keyed.admits(0, &former, "m1").await);

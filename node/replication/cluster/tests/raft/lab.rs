@@ -11,7 +11,8 @@ use evergate_provision::pki;
 use evergate_state::{Command, Outcome, State};
 use evergate_store::{ClusterKey, Storage};
 use std::{
-    collections::BTreeSet,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, TcpListener},
     sync::atomic::{AtomicU16, AtomicU64, Ordering},
     time::{Duration, Instant},
@@ -36,6 +37,8 @@ pub(super) struct Lab {
     pub(super) snapshot_entries: u64,
     pub(super) arbiters: BTreeSet<String>,
     timing: ElectionTiming,
+    /// The credentials of each name and role, since a member is its key.
+    issued: RefCell<BTreeMap<(String, bool), TlsCredentials>>,
 }
 
 impl Lab {
@@ -60,6 +63,7 @@ impl Lab {
             listeners: listeners.into_iter().map(Some).collect(),
             snapshot_entries: 100_000,
             arbiters: BTreeSet::new(),
+            issued: RefCell::default(),
             timing: ElectionTiming {
                 heartbeat: Duration::from_millis(50),
                 election_min: Duration::from_millis(200),
@@ -80,7 +84,15 @@ impl Lab {
         }
     }
 
+    /// The credentials that the member of this name has.
     pub(super) fn credentials(&self, name: &str) -> TlsCredentials {
+        let mut issued = self.issued.borrow_mut();
+        let known = issued.entry((name.to_owned(), self.arbiters.contains(name)));
+        known.or_insert_with(|| self.new_credentials(name)).clone()
+    }
+
+    /// Credentials for this name with another key.
+    pub(super) fn new_credentials(&self, name: &str) -> TlsCredentials {
         match self.arbiters.contains(name) {
             true => trusting(
                 &self.authority,

@@ -29,7 +29,7 @@ use evergate_ike::policy::{Policy, Source};
 use layout::{EARLY, Layout, PREVIOUS};
 use reader::Reader;
 use snapshot::Age;
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 use writer::Writer;
 
 /// Appends a command in the previous release's layout.
@@ -129,7 +129,7 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// The migration that a snapshot calls for, whatever the log after it has.
+    /// Whether a snapshot needs a migration, whatever the log after it has.
     pub fn is_needed_by(snapshot: &[u8]) -> bool {
         snapshot::age(snapshot).is_some()
     }
@@ -246,13 +246,17 @@ fn bring_up_to_date(state: &mut State, is_early_layout: bool) {
         account.admitted_at = account.credential.as_ref().map(|_| now);
     }
     state.find_next_expiry();
-    keep_quotas_in_force(Arc::make_mut(&mut state.body.revisions.current.policy));
+    state
+        .body
+        .revisions
+        .policies_mut()
+        .for_each(keep_quotas_in_force);
 }
 
 /// Names and groups used to count from every source. An access rule no longer trusts them all,
 /// which fails closed. A quota would fail open, so it gets the sources that it has had.
 fn keep_quotas_in_force(policy: &mut Policy) {
-    let of_users = policy.connections.iter().filter(|c| !c.pools.is_empty());
+    let of_users = policy.connections.iter().filter(|c| c.access_rules);
     let foreign: BTreeSet<Source> = of_users
         .map(|connection| connection.source())
         .filter(|source| !source.has_entries())

@@ -11,6 +11,7 @@ use evergate_ike::{
 };
 use evergate_model::{Secret, UnixMillis};
 use serde::Serialize;
+use std::sync::Arc;
 
 /// The positions of `ChangePeople` and `ChangeRecords` among the commands.
 const PEOPLE: u8 = 58;
@@ -173,7 +174,7 @@ fn a_quota_keeps_the_sources_to_which_it_has_applied() {
     assert_eq!(policy, with_quota());
     let office = Connection {
         name: "office".into(),
-        pools: vec!["p".into()],
+        access_rules: true,
         ..samples::connection()
     };
     policy.connections = vec![office].into();

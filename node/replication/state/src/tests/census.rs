@@ -1,7 +1,7 @@
 //! The numbers of SAs and of leases that the state keeps.
 
 use super::{GW, apply, child, closed, established, ip, pool, put, set_pools, taken};
-use crate::{SaCounts, State};
+use crate::SaCounts;
 use evergate_ike::{
     policy::{Connection, Policy},
     samples,

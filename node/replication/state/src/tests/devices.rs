@@ -61,7 +61,7 @@ fn the_newest_device_of_a_user_displaces_the_oldest() {
             let outcome = comes(&mut state, (n.into(), n), who, by_eap);
             assert_eq!(outcome, Outcome::Applied);
         }
-        let mut state = super::restored(&state);
+        let mut state = restored(&state);
         for (n, oldest) in [(5, 99), (6, 98)] {
             let outcome = comes(&mut state, (n.into(), n), "carol", by_eap);
             assert_eq!(outcome, Outcome::Displaced(vec![SaId(oldest)]));

@@ -123,7 +123,7 @@ fn a_secret_is_listed_until_it_is_replaced() {
     ];
     let all = all.map(|(kind, name)| (kind, name.to_owned()));
     assert_eq!(exposed(&state), all);
-    let restored = super::restored(&state);
+    let restored = restored(&state);
     assert_eq!(exposed(&restored.next_generation()), all[1..]);
 
     let [old, new] = [1, 2].map(|byte| KeyId([byte; 8]));

@@ -345,7 +345,10 @@ fn third_history() -> Vec<Entry> {
     let commands = [
         vec![register("a", 1), announce("a", 1, 3)],
         keys(),
-        vec![Command::BeginKeyRotation, Command::RecordBackup(Box::new(backup))],
+        vec![
+            Command::BeginKeyRotation,
+            Command::RecordBackup(Box::new(backup)),
+        ],
     ];
     vec![Entry {
         at: UnixMillis(1000),
@@ -357,12 +360,15 @@ fn third_history() -> Vec<Entry> {
 fn the_gate_refuses_only_what_the_previous_release_lacks() {
     let previous = second_format::history();
     let mut state = after(&previous);
-    assert!(previous.iter().all(|entry| state.check_format(&entry.commands).is_ok()));
+    assert!(
+        previous
+            .iter()
+            .all(|entry| state.check_format(&entry.commands).is_ok())
+    );
     let later = [Command::BeginKeyRotation];
     let said = state.check_format(&later).unwrap_err().to_string();
     assert!(said.starts_with("this needs version 3"), "{said}");
-    apply(&mut state, announce("a", 1, 3));
-    apply(&mut state, Command::RaiseFormatVersion(FormatVersion::THIRD));
+    state.body.format_version = FormatVersion::THIRD;
     assert_eq!(state.check_format(&later), Ok(()));
 }
 

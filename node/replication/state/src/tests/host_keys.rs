@@ -1,7 +1,7 @@
 //! Tokens that are bound to keys, and CAs that are no longer trusted.
 
 use super::{apply_at, user_records::upgraded};
-use crate::{Command, Enrolment, EnrolmentStage, Outcome, Refusal, State, TokenClaim};
+use crate::{Command, Enrolment, EnrolmentStage, Outcome, Refusal, TokenClaim};
 use evergate_model::{KeyDigest, MemberKey, UnixMillis};
 
 fn invite(name: &str, token: u8) -> Command {

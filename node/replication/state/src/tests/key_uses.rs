@@ -36,7 +36,7 @@ fn compromise(state: &mut State, date: u64) {
     let compromise = Compromise {
         member: "c".into(),
         date: UnixMillis(date),
-        secrets: SecretPurpose::ALL.map(|_| evergate_model::Secret::new(vec![1; 32])),
+        secrets: SecretPurpose::ALL.map(|_| Secret::new(vec![1; 32])),
     };
     apply(state, Command::DeclareCompromise(Box::new(compromise)));
 }
@@ -103,6 +103,14 @@ fn a_rotation_is_resumed_until_a_backup_has_the_new_key() {
     announce(&mut state, "a", &full, &[NEW]);
     let refused = Outcome::Refused(Refusal::KeyFileFull);
     assert_eq!(apply(&mut state, Command::BeginKeyRotation), refused);
+}
+
+#[test]
+fn a_key_that_was_put_first_before_the_rotation_is_its_new_key() {
+    let mut state = two();
+    announce(&mut state, "b", &[NEW, OLD], &[OLD]);
+    apply(&mut state, Command::BeginKeyRotation);
+    assert!(state.is_new_key(NEW) && !state.is_new_key(OLD));
 }
 
 #[test]

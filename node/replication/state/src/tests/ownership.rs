@@ -133,7 +133,7 @@ fn what_was_given_up_is_nobodys_until_it_is_assigned() {
     };
     assert_eq!(refused(&mut state, put(1, vec![closed(1, 2)])), lost);
     assert_eq!(refused(&mut state, release(1)), lost);
-    let kept = super::restored(&state);
+    let kept = restored(&state);
     assert_eq!(kept, state);
     // Back to the same process: still new numbers.
     assert_eq!(

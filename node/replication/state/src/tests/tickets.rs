@@ -131,7 +131,7 @@ fn a_ticket_and_its_volume_outlast_a_silent_peer_and_a_snapshot() {
         },
     );
     write(&mut state, silent(1, 2));
-    let mut state = super::restored(&state);
+    let mut state = restored(&state);
     assert_eq!(state.next_generation().issued_ticket(OLD), None);
     assert_eq!(complete(&mut state, 2), Outcome::Applied);
     assert_eq!(state.ike_usage(SaId(2)).all, used);

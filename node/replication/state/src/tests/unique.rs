@@ -82,7 +82,7 @@ fn a_peer_that_has_no_other_sa_is_rid_of_its_others() {
         assert_eq!(outcome, Outcome::Displaced(vec![SaId(1)]), "{unique:?}");
         assert_eq!(state.displaced(SaId(1)), Some(Displaced::Forgotten));
         assert_eq!(state.displaced(SaId(2)), None);
-        let again = super::restored(&state);
+        let again = restored(&state);
         assert_eq!(again, state);
         apply(&mut state, put(1, vec![closed(1, 3)]));
         assert_eq!(state.displaced(SaId(1)), None);

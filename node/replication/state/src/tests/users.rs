@@ -101,7 +101,7 @@ fn a_removed_user_stays_barred_until_it_is_added_again() {
     set(&mut state, "added", Some("a"), None);
     set(&mut state, "unknown", None, None);
     configure(&mut state, &[]);
-    let restored = super::restored(&state);
+    let restored = restored(&state);
     let mut state = restored.next_generation();
     let names = ["added", "configured", "hidden", "unknown"];
     assert!(state.users_after(None).map(|(name, _)| name).eq(names));

@@ -16,7 +16,7 @@ mod successor;
 
 pub use memory::{Disk, WritePhase};
 pub use meta::Meta;
-pub use peek::{Peeked, peek};
+pub use peek::{Peeked, peek, with_copy};
 pub use successor::{KEPT, Successor};
 
 use std::{

@@ -1,8 +1,10 @@
 //! Reads what can be read of a store without opening it. Nothing is written or locked, so a member
 //! may be running.
 
-use super::{SnapshotStore, StoreError, meta, snapshot_file::SnapshotDir, successor};
-use std::{io, path::Path};
+use super::{
+    OpenedStore, SnapshotStore, Storage, StoreError, meta, snapshot_file::SnapshotDir, successor,
+};
+use std::{fs, io, path::Path};
 
 /// A store's latest snapshot.
 #[derive(Debug)]
@@ -33,4 +35,31 @@ pub fn peek(dir: &Path) -> Result<Peeked, StoreError> {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => latest(),
         found => found,
     }
+}
+
+/// Calls a function with a temporary copy of the store in a directory. sled writes when it opens,
+/// so this is the only way to read the log and leave it alone.
+///
+/// # Errors
+/// If there is no room for the copy, or a running member has changed the files meanwhile.
+pub fn with_copy<T>(dir: &Path, read: impl FnOnce(&OpenedStore) -> T) -> Result<T, StoreError> {
+    let copy = tempfile::tempdir().map_err(StoreError::io(&std::env::temp_dir()))?;
+    // The metadata comes first, so that it promises no more entries than the copied log has.
+    for name in ["meta", "log", "snapshots"] {
+        let from = dir.join(name);
+        copy_all(&from, &copy.path().join(name)).map_err(StoreError::io(&from))?;
+    }
+    let opened = Storage::Directory(copy.path().to_owned()).open()?;
+    Ok(read(&opened))
+}
+
+fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return fs::copy(from, to).map(drop);
+    }
+    fs::create_dir(to)?;
+    fs::read_dir(from)?.try_for_each(|entry| {
+        let name = entry?.file_name();
+        copy_all(&from.join(&name), &to.join(&name))
+    })
 }

@@ -306,7 +306,9 @@ async fn entries_cannot_change_places() {
         });
     };
     swap_whole_entries();
-    let error = open(config(), Storage::Memory(disk.clone())).await.unwrap_err();
+    let error = open(config(), Storage::Memory(disk.clone()))
+        .await
+        .unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, JoinError::Store(_)), "{text}");
     assert!(text.contains("entry 2 has the wrong index"), "{text}");

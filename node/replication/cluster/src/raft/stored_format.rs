@@ -1,0 +1,67 @@
+//! Finds out whether this program can start from a state directory. The directory is only read, so
+//! a member may be running.
+
+use super::{JoinError, machine::split_header, migration::inspect};
+use crate::plaintext::Plaintext;
+use evergate_state::{FormatVersion, SnapshotError, State};
+use evergate_store::{
+    KeyRing, OpenedStore, Peeked, peek,
+    seal::{BlobKind, Sealer},
+    with_copy,
+};
+use std::path::Path;
+
+/// What a state directory has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoredFormat {
+    /// There is no state.
+    Empty,
+    /// There is a snapshot in this format, which a member starts from.
+    Snapshot(FormatVersion),
+    /// There is only a log, which needs no migration.
+    OnlyLog,
+    /// The state is that of an old release's only member.
+    MigratesAtStart,
+    /// The answer is in the log, which cannot be read for this reason.
+    Unknown(String),
+}
+
+/// Examines a state directory.
+///
+/// # Errors
+/// If the state is damaged, is sealed with another key, is from a later release, or must be
+/// migrated by an operator.
+pub fn stored_format(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
+    let (number, mut blob) = match peek(dir)? {
+        Peeked::Nothing => return Ok(StoredFormat::Empty),
+        Peeked::NoSnapshot => return by_log(dir, ring),
+        Peeked::Snapshot(number, blob) => (number, Plaintext(blob)),
+    };
+    let mut sealer = Sealer::new(ring.clone())?;
+    let plain = sealer
+        .open(BlobKind::Snapshot, number, &mut blob.0)
+        .map_err(|source| JoinError::Snapshot { number, source })?;
+    match split_header(plain).and_then(|(_, state)| State::from_snapshot(state)) {
+        Ok(state) => Ok(StoredFormat::Snapshot(state.format_version())),
+        // Members may have joined or left since the snapshot.
+        Err(SnapshotError::NotMigrated) => by_log(dir, ring),
+        Err(source) => Err(JoinError::SnapshotContent { number, source }),
+    }
+}
+
+fn by_log(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
+    let judge = |copy: &OpenedStore| match inspect(copy, ring) {
+        None => Ok(StoredFormat::Unknown(
+            "its log is damaged, or sealed with another cluster key".into(),
+        )),
+        Some(found) if found.migration.is_none() => Ok(StoredFormat::OnlyLog),
+        Some(found) => match found.migrates_alone(copy.store.meta()) {
+            Some(_) => Ok(StoredFormat::MigratesAtStart),
+            None => Err(JoinError::NotMigrated),
+        },
+    };
+    with_copy(dir, judge).unwrap_or_else(|error| {
+        let why = format!("a copy of its log cannot be read: {error}");
+        Ok(StoredFormat::Unknown(why))
+    })
+}
