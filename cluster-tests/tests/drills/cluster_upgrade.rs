@@ -124,6 +124,9 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     rollout.switch(1, new)?;
     rollout.switch(2, new)?;
     rollout.trio.doctor_says(2, &["not finalised"])?;
+    let backup = rollout.trio.lab.dir().join("rotated.backup");
+    let rotate = ["keys", "rotate", backup.to_str().context("path")?];
+    says(&rollout.trio, 1, &rotate, &["failed", "--finalize"])?;
     // Until then, a member can go back.
     rollout.switch(2, old)?;
     rollout.switch(2, new)?;

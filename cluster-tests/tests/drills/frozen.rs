@@ -158,6 +158,8 @@ fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()
     ensure!(first != BEHIND, "the member that is behind was chosen");
     let recover = ["recover", "--the-others-are-gone"];
     frozen.member(first).offline(&recover)?;
+    let said = frozen.member(first).offline(&recover)?;
+    ensure!(said.contains("migrated already"), "{said}");
     frozen.start(first, 1)?;
     frozen.start(1 - first, 1)?;
     frozen.start(BEHIND, MEMBERS)?;

@@ -14,7 +14,7 @@ pub use background::blocking;
 pub use error::AdminError;
 
 use evergate_handle::MemberHandle;
-use evergate_state::{Command, Outcome, Refusal};
+use evergate_state::{Command, Outcome, Refusal, State};
 use std::time::Duration;
 
 /// Time that a change of tokens or users waits for the majority.
@@ -25,6 +25,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the state refuses the command, or no majority answers in time.
 pub async fn commit(node: &MemberHandle, command: Command) -> Result<(), AdminError> {
+    // The log would refuse it too, but as a failure that a later attempt may not meet.
+    let gate = |state: &State| state.check_format(std::slice::from_ref(&command));
+    let checked = node.replica.read(gate);
+    checked.map_err(|why| AdminError::Refused(why.to_string()))?;
     let proposed = node.log.propose(command);
     match tokio::time::timeout(COMMIT_TIMEOUT, proposed).await {
         Ok(Ok(Outcome::Refused(
