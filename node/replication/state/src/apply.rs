@@ -119,17 +119,13 @@ impl State {
             Command::Counters { .. }
             | Command::ReportReplayEdges { .. }
             | Command::ReportUsage { .. }
-            | Command::ReportIkeUsage { .. } => self.record_traffic(command),
+            | Command::ReportIkeUsage { .. }
+            | Command::ExtendReservations { .. } => self.record_traffic(command),
             Command::RemoveSas {
                 gateway,
                 epoch,
                 sas,
             } => self.remove_sas(*gateway, *epoch, sas),
-            Command::ExtendReservations {
-                gateway,
-                epoch,
-                children,
-            } => self.extend(*gateway, *epoch, children),
             Command::LeaseAddresses { .. } => self.lease(command),
             Command::SetPolicy { .. } | Command::TryPolicy { .. } | Command::ChangePolicy(_) => {
                 self.new_policy(command)
@@ -231,7 +227,7 @@ impl State {
         }
     }
 
-    /// Applies the reports on traffic.
+    /// Applies the commands that traffic causes.
     fn record_traffic(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::Counters {
@@ -254,7 +250,12 @@ impl State {
                 epoch,
                 usage,
             } => self.record_ike_usage(*gateway, *epoch, usage),
-            // The remaining commands are not traffic reports.
+            Command::ExtendReservations {
+                gateway,
+                epoch,
+                children,
+            } => self.extend(*gateway, *epoch, children),
+            // The remaining commands do not concern traffic.
             _ => Ok(Outcome::Applied),
         }
     }
