@@ -158,8 +158,8 @@ fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()
     ensure!(first != BEHIND, "the member that is behind was chosen");
     let recover = ["recover", "--the-others-are-gone"];
     frozen.member(first).offline(&recover)?;
-    frozen.start(first, 1)?;
-    frozen.start(1 - first, 1)?;
+    frozen.spawn(first)?;
+    frozen.spawn(1 - first)?;
     frozen.start(BEHIND, MEMBERS)?;
     for n in 0..MEMBERS {
         frozen::is_migrated(frozen.member(n))?;

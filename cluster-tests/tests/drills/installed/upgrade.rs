@@ -92,11 +92,11 @@ impl Company {
             "{WAIT}
             evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 --out branch.conf
             evergate ctl remote-access enable
-            evergate ctl user add carol --group staff --password-file -
             evergate ctl portal enable --url {URL}
             evergate ctl set portal title={OFFICE}
             evergate ctl set access office --create groups=staff to=10.10.2.0/24
             evergate ctl delete access everybody
+            evergate ctl user add carol --group staff --password-file -
             evergate ctl set quota staff --create groups=staff rate=20Mbit monthly_volume=50G
             echo '{PASSWORD}' | evergate ctl profile --user carol --format strongswan \
                 --title {OFFICE} --password-file - --out - >carol.tar"
