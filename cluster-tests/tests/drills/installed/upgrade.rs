@@ -211,7 +211,10 @@ fn an_older_release_is_upgraded_by_the_step_and_everybody_connects() -> Result<(
     let mut company = Company::set_up(OLDER)?;
     // An operator who installs without the step is told it, and loses nothing.
     let said = company.hosts.run("m3", INSTALL_THIS)?;
-    ensure!(said.contains("evergate recover"), "{said}");
+    ensure!(said.contains("was not restarted"), "{said}");
+    company
+        .hosts
+        .refuses("m3", "evergate check", "evergate recover")?;
     company.has_its_tunnels()?;
 
     let hosts = &mut company.hosts;
