@@ -90,7 +90,8 @@ impl Company {
         hosts.run("m3", "evergate join TOKEN")?;
         let fill = format!(
             "{WAIT}
-            evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 --out branch.conf
+            evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 \
+                --out branch.conf
             evergate ctl remote-access enable
             evergate ctl portal enable --url {URL}
             evergate ctl set portal title={OFFICE}
