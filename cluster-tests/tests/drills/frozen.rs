@@ -160,8 +160,8 @@ fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()
     frozen.member(first).offline(&recover)?;
     let said = frozen.member(first).offline(&recover)?;
     ensure!(said.contains("migrated already"), "{said}");
-    frozen.start(first, 1)?;
-    frozen.start(1 - first, 1)?;
+    frozen.spawn(first)?;
+    frozen.spawn(1 - first)?;
     frozen.start(BEHIND, MEMBERS)?;
     for n in 0..MEMBERS {
         frozen::is_migrated(frozen.member(n))?;

@@ -90,13 +90,14 @@ impl Company {
         hosts.run("m3", "evergate join TOKEN")?;
         let fill = format!(
             "{WAIT}
-            evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 --out branch.conf
+            evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 \
+                --out branch.conf
             evergate ctl remote-access enable
-            evergate ctl user add carol --group staff --password-file -
             evergate ctl portal enable --url {URL}
             evergate ctl set portal title={OFFICE}
             evergate ctl set access office --create groups=staff to=10.10.2.0/24
             evergate ctl delete access everybody
+            evergate ctl user add carol --group staff --password-file -
             evergate ctl set quota staff --create groups=staff rate=20Mbit monthly_volume=50G
             echo '{PASSWORD}' | evergate ctl profile --user carol --format strongswan \
                 --title {OFFICE} --password-file - --out - >carol.tar"
@@ -211,7 +212,10 @@ fn an_older_release_is_upgraded_by_the_step_and_everybody_connects() -> Result<(
     let mut company = Company::set_up(OLDER)?;
     // An operator who installs without the step is told it, and loses nothing.
     let said = company.hosts.run("m3", INSTALL_THIS)?;
-    ensure!(said.contains("evergate recover"), "{said}");
+    ensure!(said.contains("was not restarted"), "{said}");
+    company
+        .hosts
+        .refuses("m3", "evergate check", "evergate recover")?;
     company.has_its_tunnels()?;
 
     let hosts = &mut company.hosts;
