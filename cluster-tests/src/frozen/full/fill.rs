@@ -233,8 +233,8 @@ impl Filling {
         Ok(())
     }
 
-    /// Has the users' CA issue certificates, and revoke one. Returns the table that the policy needs
-    /// for that.
+    /// Has the users' CA issue certificates, and revoke one. Returns the table that the policy
+    /// needs for that.
     fn issue_certificates(&self, stage: &Stage, n: u8) -> Result<&'static str> {
         for name in ["holder", "lost", "removed"] {
             self.certify_user(stage, &format!("{name}{n}"))?;

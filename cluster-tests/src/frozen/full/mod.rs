@@ -8,7 +8,7 @@
 //!                who must be admitted and who refused
 //! ```
 //! Tokens, invitations, sign-ins and certificates expire by the calendar. All programs therefore
-//! run with a shifted one: a state is made on [`MADE`], and opened on [`OPENED`].
+//! run with a shifted one: a state is made on `MADE`, and opened on `OPENED`.
 
 mod document;
 mod fill;

@@ -20,7 +20,8 @@ pub struct RaftNode {
     /// [`paths`](crate::paths).
     pub address: String,
     /// The member's key, or two while it changes its key. There is none in the first seconds of a
-    /// cluster, and until a member has rejoined after a migration: the certificate alone counts then.
+    /// cluster, and until a member has rejoined after a migration. Only the certificate counts
+    /// then.
     pub keys: Vec<MemberKey>,
 }
 

@@ -28,7 +28,9 @@ impl Keyed {
     async fn start(arbiters: &[&str]) -> (Self, [Replica; 3]) {
         let mut lab = Lab::new(4);
         lab.arbiters = arbiters.iter().map(|name| (*name).to_owned()).collect();
-        let own = (0..4).map(|n| lab.credentials(&format!("m{n}"))).collect();
+        let own = (0..4)
+            .map(|n| lab.new_credentials(&format!("m{n}")))
+            .collect();
         let mut keyed = Self { lab, own };
         let configs = [0, 1, 2].map(|n| keyed.config(n));
         let all = within(join_all(configs.map(Replica::join))).await;

@@ -23,7 +23,7 @@ fn tokens_end_by_their_dates_and_a_wrong_date_leaves_no_trace() {
         (9000, -200_000, [false, false]),
     ] {
         apply_at(state, now, set_offset(offset, now));
-        *state = restored(&state);
+        *state = restored(state);
         let valid = [
             state
                 .api_tokens()

@@ -52,7 +52,7 @@ fn a_token_works_for_the_key_and_the_role_of_its_first_use() {
             *expected,
             "{command:?}"
         );
-        *state = super::restored(&state);
+        *state = super::restored(state);
     }
     assert_eq!(state.bound_key("m4").unwrap().digest, KeyDigest([8; 32]));
 }

@@ -413,7 +413,7 @@ fn people_are_in_snapshots_but_sign_in_again_in_the_next_generation() {
         assert_eq!(command.format_version(), FormatVersion::SECOND);
         assert_eq!(apply(state, command), Outcome::Applied);
     }
-    let read = super::restored(&state);
+    let read = super::restored(state);
     assert!(read.body.people == state.body.people);
     assert_eq!(read.sign_in_endpoints().len(), 1);
     let next = state.next_generation();

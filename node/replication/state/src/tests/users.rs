@@ -72,8 +72,7 @@ fn a_user_of_the_policy_hides_one_that_was_added() {
 #[test]
 fn users_are_limited_but_can_still_be_changed() {
     let mut state = State::default();
-    let users = |count| (0..count).map(|n| (n.to_string(), user("a"))).collect();
-    state.body.users = users(MAX_USERS);
+    state.body.users = (0..MAX_USERS).map(|n| (n.to_string(), user("a"))).collect();
     let full = Outcome::Refused(Refusal::Limit("users"));
     assert_eq!(set(&mut state, "carol", None, Some("a")), full);
     assert_eq!(set(&mut state, "0", Some("a"), Some("b")), Outcome::Applied);

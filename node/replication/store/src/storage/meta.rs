@@ -425,7 +425,7 @@ mod tests {
         let text = error.to_string();
         assert!(matches!(error, StoreError::Format { .. }), "{text}");
         assert!(
-            text.contains("EVGMETA9") && text.contains("move the directory away"),
+            text.contains("EVGMETA9") && text.contains("install the release"),
             "{text}"
         );
     }
