@@ -6,7 +6,8 @@ use crate::{
     tests::{announce, frozen},
 };
 use evergate_ike::{
-    policy::{Audience, Connection, Quota},
+    identity::IdPattern,
+    policy::{Audience, Connection, EapServer, Quota, RemoteAuth, RemoteEap},
     samples,
 };
 use evergate_model::{Secret, UnixMillis};
@@ -180,6 +181,26 @@ fn a_quota_keeps_the_sources_to_which_it_has_applied() {
     policy.connections = vec![office].into();
     keep_quotas_in_force(&mut policy);
     let sources = [Source::Local, Source::Connection("office".into())];
+    assert_eq!(policy.access.quotas[0].audience.sources, sources);
+}
+
+#[test]
+fn a_quota_for_a_group_keeps_the_users_of_radius() {
+    let mut policy = with_quota();
+    policy.access.quotas[0].audience = Audience {
+        groups: vec!["staff".into()],
+        ..Audience::default()
+    };
+    let mut office = samples::connection();
+    office.access_rules = true;
+    office.auth.remote = RemoteAuth::Eap(Box::new(RemoteEap {
+        server: EapServer::Radius("company".into()),
+        id: IdPattern::Any,
+        groups: Vec::new(),
+    }));
+    policy.connections = vec![office].into();
+    keep_quotas_in_force(&mut policy);
+    let sources = [Source::Local, Source::Radius("company".into())];
     assert_eq!(policy.access.quotas[0].audience.sources, sources);
 }
 
