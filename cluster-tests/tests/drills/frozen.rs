@@ -68,14 +68,6 @@ fn open(release: &Path, shape: Shape) -> Result<()> {
         }
         Opening::Migrated => {
             frozen::is_migrated(frozen.member(0))?;
-            if release.ends_with(OLDER) {
-                // Its RADIUS connection has no `access_rules`, so no quota has applied there.
-                let quota = frozen.member(0).ctl(&["get", "quota", "staff2"])?;
-                ensure!(
-                    quota.contains("20Mbit") && !quota.contains("radius:"),
-                    "the quota has changed: {quota}"
-                );
-            }
             restart(&mut frozen)?;
         }
     }

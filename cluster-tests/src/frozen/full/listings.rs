@@ -110,8 +110,7 @@ pub(super) fn compare(stage: &Stage, frozen: &Path, origin: Origin) -> Result<()
     let said = stage.ctl(&format!("config diff --json {POLICY}"))?;
     let difference: Value = serde_json::from_str(&said)?;
     let changes = difference["changes"].as_array().context("no changes")?;
-    let is_same = changes.iter().all(names_the_sources_of_a_quota);
-    ensure!(is_same, "the policy has changed: {said}");
+    ensure!(changes.is_empty(), "the policy has changed: {said}");
     for listing in &LISTINGS {
         let file = frozen.join(listing.file());
         if file.exists() && (listing.is_in_backup || origin == Origin::State) {
@@ -123,18 +122,6 @@ pub(super) fn compare(stage: &Stage, frozen: &Path, origin: Origin) -> Result<()
         }
     }
     Ok(())
-}
-
-/// Whether a difference is the one that a migration makes, so that a quota goes on limiting the
-/// users of RADIUS.
-fn names_the_sources_of_a_quota(change: &Value) -> bool {
-    let is_added = |setting: &Value| {
-        let now = setting["before"].as_str().unwrap_or_default();
-        let is_whole = ["local", "oidc:company", "radius:company"].map(|s| now.contains(s));
-        setting["name"] == "sources" && setting["after"] == "" && is_whole == [true; 3]
-    };
-    let settings = change["settings"].as_array().map(Vec::as_slice);
-    change["table"] == "quota" && matches!(settings, Some([setting]) if is_added(setting))
 }
 
 fn items(listed: Value) -> Vec<Value> {
