@@ -32,7 +32,7 @@ external:
   files:
     bird.conf: |
       log stderr { warning, error, fatal };
-      router id from 192.0.3.0-dev/24;
+      router id from 192.0.2.0/24;
       protocol device {}
       protocol static gateways {
         ipv4;
