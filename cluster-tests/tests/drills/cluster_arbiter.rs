@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Conditions, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::{Member, binary};
 use evergate_cluster_tests::process::{output, run};
@@ -183,8 +184,14 @@ fn an_arbiter_joins_with_the_right_certificate_and_holds_up_no_rotation() -> Res
     trio.has_voters(0, &["m1", "m2", "m3"])?;
     ensure!(trio.members[0].ctl(&["members"])?.contains(" arbiter "));
     rotate_cluster_key(&trio)?;
+    let (is_good, said) = check(&trio.members[2])?;
+    ensure!(is_good && said.contains("the state in"), "{said}");
+    trio.members[2].offline(&["await-restart", "--timeout", "60"])?;
     let owner = trio.active(G)?;
     trio.members[owner].kill9()?;
+    let waited = trio.members[2].offline(&["await-restart", "--timeout", "2"]);
+    let said = refused(waited)?.to_string();
+    ensure!(said.contains("no majority without m3"), "{said}");
     rekey(&mut trio, &up)?;
 
     trio.pki(&["revoke", "--name", "m3"])?;

@@ -12,6 +12,7 @@ use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
 use evergate_cluster_tests::{Result, secs, until};
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -244,4 +245,57 @@ fn an_older_release_is_upgraded_by_the_step_and_everybody_connects() -> Result<(
     company.branch.flow.runs(10, secs(90))?;
     company.people_log_in()?;
     company.finish()
+}
+
+/// Two members of an earlier release, and m3 as their arbiter.
+fn with_arbiter(commit: &str) -> Result<Hosts> {
+    let mut hosts = Hosts::boot()?;
+    hosts.provide_earlier(commit)?;
+    for name in ALL {
+        hosts.run(name, INSTALL_EARLIER)?;
+    }
+    hosts.run("m1", "evergate init --address 192.0.2.2 --inner 10.10.2.1")?;
+    hosts.run("m2", "evergate join TOKEN")?;
+    hosts.run("m1", "evergate ctl member invite --arbiter")?;
+    hosts.run("m3", "evergate join TOKEN")?;
+    hosts.run("m1", WAIT)?;
+    Ok(hosts)
+}
+
+#[drill(everything, long)]
+fn hosts_that_are_upgraded_at_once_restart_in_turn_and_so_does_an_arbiter() -> Result<()> {
+    const TURN_SECONDS: u64 = 4;
+    let mut hosts = with_arbiter(PREVIOUS)?;
+    let at_once = format!("for m in m1 m2 m3; do ssh root@$m '{INSTALL_THIS}' & done; wait");
+    let said = hosts.run("", &at_once)?;
+    let waits = said.matches("until a restart of this member").count();
+    ensure!(waits == 3 && !said.contains("all the same"), "{said}");
+    let began = "date +%s -d \"$(systemctl show --value -p ActiveExitTimestamp evergate)\"";
+    let mut turns = BTreeSet::new();
+    for name in ALL {
+        turns.insert(hosts.run(name, began)?.trim().parse::<u64>()? / TURN_SECONDS);
+    }
+    ensure!(turns.len() == 3, "two have stopped in one turn: {turns:?}");
+    hosts.run("m1", &format!("{WAIT}; evergate ctl upgrade --finalize"))?;
+    hosts.finish();
+    Ok(())
+}
+
+#[drill(everything, long)]
+fn an_older_arbiter_that_starts_first_waits_for_the_migration() -> Result<()> {
+    let mut hosts = with_arbiter(OLDER)?;
+    let said = hosts.run("m3", INSTALL_THIS)?;
+    ensure!(said.contains("was not restarted"), "{said}");
+    for name in ALL {
+        hosts.run(name, &format!("systemctl stop evergate; {INSTALL_THIS}"))?;
+    }
+    hosts.run("m1", "evergate recover --the-others-are-gone")?;
+    for name in ["m3", "m1", "m2"] {
+        hosts.run(name, "systemctl start evergate")?;
+    }
+    hosts.run("m1", WAIT)?;
+    let said = hosts.run("m3", "evergate check")?;
+    ensure!(said.contains("can be read"), "{said}");
+    hosts.finish();
+    Ok(())
 }

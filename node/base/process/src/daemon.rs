@@ -59,6 +59,9 @@ pub enum DaemonCommand {
     Cleanup(CleanupArgs),
     /// Check a configuration file
     Check(CheckArgs),
+    /// Wait until a restart of this arbiter leaves a majority; the packages run this
+    #[command(hide = true)]
+    AwaitRestart(AwaitRestartArgs),
     /// Recover a cluster that has permanently lost its majority from one member, which must be
     /// stopped
     Recover(RecoverArgs),
@@ -122,6 +125,17 @@ pub struct CleanupArgs {
     /// The configuration file of the member; if it is missing or invalid, the defaults apply
     #[arg(long, default_value = DEFAULT_CONFIG)]
     pub config: PathBuf,
+}
+
+/// Arguments of `evergate await-restart`.
+#[derive(Debug, clap::Args)]
+pub struct AwaitRestartArgs {
+    /// The configuration file
+    #[arg(long, default_value = DEFAULT_CONFIG)]
+    pub config: PathBuf,
+    /// Fail after this many seconds
+    #[arg(long)]
+    pub timeout: u64,
 }
 
 /// Arguments of `evergate check`.

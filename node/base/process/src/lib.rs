@@ -1,5 +1,5 @@
-//! What `evergate` and `evergated` both need as processes: the log, systemd, exit statuses, and the
-//! commands that the one hands over to the other.
+//! What `evergate` and `evergated` both need as processes: the log, systemd, exit statuses, the turn
+//! for a restart, and the commands that the one hands over to the other.
 
 pub mod daemon;
 pub mod exit;
@@ -7,6 +7,7 @@ mod journal;
 mod log_events;
 mod log_queue;
 pub mod logging;
+pub mod restart;
 pub mod secrecy;
 pub mod service_manager;
 

@@ -82,7 +82,7 @@ fn judge(config: &Config, path: &str) -> (String, ExitCode) {
         }
     }
     if let Some(member) = &config.member {
-        match crate::stored::judge(member) {
+        match crate::stored::judge(config, member) {
             Ok(said) => lines.extend(said.map(|said| format!("{path}: note: {said}"))),
             Err(why) => {
                 lines.push(format!("{path}: error: {why}"));

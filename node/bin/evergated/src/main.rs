@@ -10,6 +10,7 @@ mod heap;
 mod log_events;
 mod member;
 mod recovery;
+mod restart;
 mod run;
 mod status;
 mod stored;
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
         DaemonCommand::Fencer(arguments) => fencer::run(&arguments),
         DaemonCommand::Cleanup(arguments) => finish(cleanup::run(&arguments)),
         DaemonCommand::Check(arguments) => check::run(&arguments),
+        DaemonCommand::AwaitRestart(arguments) => finish(restart::run(&arguments)),
         DaemonCommand::Recover(arguments) => finish(recovery::recover(&arguments)),
         DaemonCommand::Restore(arguments) => finish(recovery::restore(&arguments)),
     }

@@ -34,7 +34,6 @@ mod redirect;
 mod relaying;
 mod remote_access;
 mod resources;
-mod restart;
 mod site;
 mod tables;
 mod upgrade;

@@ -1,11 +1,10 @@
 //! `evergate ctl wait`: waits until a member or its cluster is in a given condition.
 
-use super::{
-    Client, CtlArgs, connect::connect_from, error::CtlError, relaying, restart, tables::either,
-};
+use super::{Client, CtlArgs, connect::connect_from, error::CtlError, relaying, tables::either};
+use evergate_process::restart::{Voter, obstacle};
 use evergate_proto::admin::{
     GetClusterHealthRequest, GetClusterHealthResponse, GetStatusRequest, GetStatusResponse,
-    ListKeysRequest, ListMembersRequest, MemberKey,
+    ListKeysRequest, ListMembersRequest, Member, MemberKey,
 };
 use evergate_text::show::now;
 use serde_json::json;
@@ -18,6 +17,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Time without a relayed packet after which the network is taken to have followed a drain.
 const QUIET: Duration = Duration::from_secs(5);
+
+/// Milliseconds without an acknowledgement after which a voter counts as absent: four of Raft's
+/// heartbeats.
+const MAX_SILENCE_MS: u64 = 1000;
 
 /// Arguments of `evergate ctl wait`.
 #[derive(Debug, clap::Args)]
@@ -96,13 +99,22 @@ impl WaitArgs {
             missing.extend(activity.note(status.get_ref(), Instant::now()));
         }
         if matches!(self.condition, Condition::Restartable) {
+            // A package asks the member that it replaces, so these are calls of earlier releases.
             let own = client.get_status(GetStatusRequest {}).await?.into_inner();
             let listed = client.list_members(ListMembersRequest {}).await?;
-            let members = &listed.get_ref().members;
-            missing.extend(restart::obstacle(members, &own.member, now()));
+            let voters = voters(&listed.get_ref().members);
+            missing.extend(obstacle(voters, &own.member, now()));
         }
         Ok(missing)
     }
+}
+
+fn voters(members: &[Member]) -> Vec<Voter<'_>> {
+    let voters = members.iter().filter(|member| member.voter);
+    Vec::from_iter(voters.map(|voter| Voter {
+        name: &voter.name,
+        is_present: voter.acknowledged_ms.is_some_and(|ms| ms < MAX_SILENCE_MS),
+    }))
 }
 
 /// The number of packets that a member without gateways has relayed, and since when it is known.

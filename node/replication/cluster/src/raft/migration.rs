@@ -37,21 +37,31 @@ use std::{
     fs, io,
     path::Path,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::{runtime::Handle, sync::watch};
+use tokio::{runtime::Handle, sync::watch, time::sleep};
 
 /// The file with the other members' addresses, from the time when a member sets its copy aside
 /// until it has rejoined. A founder's configuration names none, and would found another cluster.
 const CONTACTS: &str = "rejoin";
 
+/// Pause before an arbiter asks the others again.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
 /// What a store has, as far as that can be told without applying its log.
 pub(super) struct Inspection {
     pub(super) migration: Option<Migration>,
-    membership: Membership,
+    pub(super) membership: Membership,
 }
 
 impl Inspection {
+    /// Whether this is an arbiter's store that a release before 0.2.0 may have written. An arbiter
+    /// cannot read its state, but no such release has listed keys.
+    pub(super) fn is_of_older_arbiter(&self, meta: Meta) -> bool {
+        let listed = MemberList::of(&self.membership);
+        is_arbiter(meta.node) && !listed.nodes.is_empty() && !listed.has_keys()
+    }
+
     /// The store's own node, if it needs a migration and no other member can have a better copy.
     pub(super) fn migrates_alone(&self, meta: Meta) -> Option<&RaftNode> {
         let is_alone = self.membership.nodes().count() == 1 && meta.superseded.is_none();
@@ -137,9 +147,14 @@ pub(super) async fn open(config: &mut RaftConfig) -> Result<OpenedStore, JoinErr
         stored.migrate(meta.generation.next(now()), own).await?;
         return Ok(config.storage.open()?);
     }
-    // An arbiter cannot read its state. But no release before 0.2.0 has listed keys.
-    let may_be_older = found.migration.is_some() || (config.is_arbiter() && !listed.has_keys());
-    if may_be_older && is_awaited(config, &listed, meta.generation).await? {
+    let latest = if found.migration.is_some() {
+        latest_generation(config, &listed).await?
+    } else if found.is_of_older_arbiter(meta) {
+        Some(await_generation(config, &listed).await?)
+    } else {
+        return Ok(opened);
+    };
+    if latest > Some(meta.generation) {
         set_aside(config, &dir, &listed)?;
         drop(opened);
         let opened = config.storage.open()?;
@@ -157,14 +172,34 @@ fn now() -> UnixMillis {
     UnixMillis(since.map_or(0, |since| since.as_millis().try_into().unwrap_or(0)))
 }
 
-/// Whether another member is in a later generation that lists this member.
-async fn is_awaited(
+/// Repeats [`latest_generation`] until there is an answer. Only the others can tell an arbiter
+/// whether its copy is out of date, and until one of them runs it has nothing to vote on.
+async fn await_generation(
     config: &mut RaftConfig,
     listed: &MemberList,
-    own: Generation,
-) -> Result<bool, JoinError> {
+) -> Result<Generation, JoinError> {
+    let mut is_said = false;
+    loop {
+        if let Some(latest) = latest_generation(config, listed).await? {
+            return Ok(latest);
+        }
+        if !std::mem::replace(&mut is_said, true) {
+            log!(
+                JoinWaiting,
+                "this arbiter's state may be from a release before 0.2.0: waiting for a member that has been migrated"
+            );
+        }
+        sleep(ASK_AGAIN).await;
+    }
+}
+
+/// The latest generation of the other members that answer and that list this member.
+async fn latest_generation(
+    config: &mut RaftConfig,
+    listed: &MemberList,
+) -> Result<Option<Generation>, JoinError> {
     let Some((tls, interconnect)) = open_transport(config)? else {
-        return Ok(false);
+        return Ok(None);
     };
     config.interconnect = Some(InterconnectSource::Other(Arc::clone(&interconnect)));
     let others = others(&config.members, listed, &config.name);
@@ -186,12 +221,18 @@ async fn is_awaited(
         let request = request.clone();
         async move { peer.hello(request).await.ok() }
     });
-    let mut is_awaited = false;
+    let mut latest = None;
     for reply in join_all(asked).await.into_iter().flatten() {
         ensure_compatible(&reply.members)?;
-        is_awaited |= from_proto(reply.generation) > own;
+        // A member that has set its own copy aside has no generation yet.
+        latest = latest.max(
+            reply
+                .generation
+                .is_some()
+                .then(|| from_proto(reply.generation)),
+        );
     }
-    Ok(is_awaited)
+    Ok(latest)
 }
 
 /// Refuses to work with the member that has sent this list, if its release is before 0.2.0.

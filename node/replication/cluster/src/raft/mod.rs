@@ -91,7 +91,7 @@ pub use recovery::{NewGeneration, OfflineStore};
 pub use releases::Release;
 pub use renewals::{GrantHandler, RenewalSource};
 pub use state_stream::StreamError;
-pub use stored_format::{StoredFormat, stored_format};
+pub use stored_format::{StoredFormat, stored_format, stored_voters};
 pub use transport::{
     CaptureChunks, CaptureHandler, DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal,
     LeaseHandler, RelayHandler, StateStreamHandler, StepDownHandler,

@@ -1,7 +1,12 @@
-//! Finds out whether this program can start from a state directory. The directory is only read, so
-//! a member may be running.
+//! Finds out whether this program can start from a state directory, and which voters it lists. The
+//! directory is only read, so a member may be running.
 
-use super::{JoinError, machine::split_header, migration::inspect};
+use super::{
+    JoinError,
+    machine::split_header,
+    migration::inspect,
+    types::{RaftNode, is_arbiter},
+};
 use crate::plaintext::Plaintext;
 use evergate_state::{FormatVersion, SnapshotError, State};
 use evergate_store::{
@@ -20,13 +25,15 @@ pub enum StoredFormat {
     Snapshot(FormatVersion),
     /// There is only a log, which needs no migration.
     OnlyLog,
+    /// The state is an arbiter's, and needs no migration.
+    OfArbiter,
     /// The state is that of an old release's only member.
     MigratesAtStart,
     /// The answer is in the log, which cannot be read for this reason.
     Unknown(String),
 }
 
-/// Examines a state directory.
+/// Examines a state directory. For an arbiter's, any key will do.
 ///
 /// # Errors
 /// If the state is damaged, is sealed with another key, is from a later release, or must be
@@ -35,7 +42,8 @@ pub fn stored_format(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinErr
     let (number, mut blob) = match peek(dir)? {
         Peeked::Nothing => return Ok(StoredFormat::Empty),
         Peeked::NoSnapshot => return by_log(dir, ring),
-        Peeked::Snapshot(number, blob) => (number, Plaintext(blob)),
+        Peeked::Snapshot { node, .. } if is_arbiter(node) => return by_log(dir, ring),
+        Peeked::Snapshot { number, blob, .. } => (number, Plaintext(blob)),
     };
     let mut sealer = Sealer::new(ring.clone())?;
     let plain = sealer
@@ -54,6 +62,8 @@ fn by_log(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
         None => Ok(StoredFormat::Unknown(
             "its log is damaged, or sealed with another cluster key".into(),
         )),
+        Some(found) if found.is_of_older_arbiter(copy.store.meta()) => Err(JoinError::NotMigrated),
+        Some(_) if is_arbiter(copy.store.meta().node) => Ok(StoredFormat::OfArbiter),
         Some(found) if found.migration.is_none() => Ok(StoredFormat::OnlyLog),
         Some(found) => match found.migrates_alone(copy.store.meta()) {
             Some(_) => Ok(StoredFormat::MigratesAtStart),
@@ -64,4 +74,12 @@ fn by_log(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
         let why = format!("a copy of its log cannot be read: {error}");
         Ok(StoredFormat::Unknown(why))
     })
+}
+
+/// The voters that a state directory lists; `None` if it cannot be read, as may happen for a moment
+/// while its member runs.
+pub fn stored_voters(dir: &Path, ring: &KeyRing) -> Option<Vec<RaftNode>> {
+    let membership = with_copy(dir, |copy| inspect(copy, ring)).ok()??.membership;
+    let voters = membership.voter_ids();
+    voters.map(|id| membership.get_node(&id).cloned()).collect()
 }

@@ -149,6 +149,8 @@ impl History {
     }
 
     fn rename(&mut self, from: Name, to: Name) {
+        // Before Linux 5.19, Landlock would refuse it to a confined member.
+        assert_eq!(from.0, to.0, "{} moves to another directory", from.1);
         let inode = self.names[&from];
         self.set_names(vec![(from, None), (to, Some(inode))]);
     }

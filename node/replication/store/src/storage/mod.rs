@@ -4,6 +4,7 @@
 //! are opened from a [`Storage`]: a directory in production, or an in-memory disk with fault
 //! injection in tests.
 
+mod copy;
 mod database;
 mod memory;
 mod meta;

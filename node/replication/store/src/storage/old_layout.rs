@@ -8,6 +8,7 @@
 
 use super::{
     StoreError,
+    copy::remove_all,
     database::{DATA_FILE, Database, INDEX, remove_indexes},
     make_dir,
     snapshot_file::sync_dir,
@@ -43,7 +44,7 @@ pub(super) fn rewrite(log: &Path, purged: Option<u64>) -> Result<(), StoreError>
         return Err(StoreError::InUse(log.to_owned()));
     }
     let drafted = draft(log, source, purged);
-    remove_dir(&log.join(SCRATCH)).map_err(io())?;
+    remove_all(&log.join(SCRATCH)).map_err(io())?;
     drafted?;
     switch(log).map_err(io())
 }
@@ -52,11 +53,11 @@ pub(super) fn rewrite(log: &Path, purged: Option<u64>) -> Result<(), StoreError>
 fn draft(log: &Path, source: &Path, purged: Option<u64>) -> Result<(), StoreError> {
     let scratch = log.join(SCRATCH);
     let io = || StoreError::io(&scratch);
-    remove_dir(&scratch).map_err(io())?;
+    remove_all(&scratch).map_err(io())?;
     make_dir(&scratch.join(BLOBS))?;
     copy_database(log, source, &scratch).map_err(io())?;
     let (_, batches) = Database::open(&scratch)?;
-    remove_dir(&scratch).map_err(io())?;
+    remove_all(&scratch).map_err(io())?;
     make_dir(&scratch)?;
     let (mut database, _) = Database::open(&scratch)?;
     database.fill(batches.iter().filter(|batch| Some(batch.last()) > purged))?;
@@ -91,8 +92,8 @@ fn switch(log: &Path) -> io::Result<()> {
         fs::remove_file(old.join(DATA_FILE))?;
         sync_dir(&old)?;
     }
-    remove_dir(&old)?;
-    remove_dir(&log.join(BLOBS))
+    remove_all(&old)?;
+    remove_all(&log.join(BLOBS))
 }
 
 fn copy_files(from: &Path, to: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
@@ -108,14 +109,6 @@ fn copy_files(from: &Path, to: &Path, which: impl Fn(&str) -> bool) -> io::Resul
 /// Unlike `fs::copy`, uses only plain writes, which the test of power cuts can follow.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::write(to, fs::read(from)?)
-}
-
-/// Removes a directory with its contents, if it exists.
-fn remove_dir(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 //! may be running.
 
 use super::{
-    OpenedStore, SnapshotStore, Storage, StoreError, meta, snapshot_file::SnapshotDir, successor,
+    Meta, OpenedStore, SnapshotStore, Storage, StoreError, copy::copy_all, meta,
+    snapshot_file::SnapshotDir, successor,
 };
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 /// A store's latest snapshot.
 #[derive(Debug)]
@@ -13,8 +14,15 @@ pub enum Peeked {
     Nothing,
     /// The store has only its log.
     NoSnapshot,
-    /// The snapshot's number, and its sealed content.
-    Snapshot(u64, Vec<u8>),
+    /// The store has a snapshot.
+    Snapshot {
+        /// The ID of the store's node.
+        node: u64,
+        /// The snapshot's number.
+        number: u64,
+        /// The snapshot's content.
+        blob: Vec<u8>,
+    },
 }
 
 /// Checks the metadata of the store in a directory, and reads its latest snapshot.
@@ -22,12 +30,17 @@ pub enum Peeked {
 /// # Errors
 /// If either cannot be read, is damaged, or is in an unknown version.
 pub fn peek(dir: &Path) -> Result<Peeked, StoreError> {
-    if successor::is_pending(dir) || meta::read(&dir.join("meta"))?.is_none() {
+    if successor::is_pending(dir) {
         return Ok(Peeked::Nothing);
     }
+    let Some(Meta { node, .. }) = meta::read(&dir.join("meta"))? else {
+        return Ok(Peeked::Nothing);
+    };
     let snapshots = SnapshotDir(dir.join("snapshots"));
     let latest = || match snapshots.numbers()?.pop() {
-        Some(number) => Ok(Peeked::Snapshot(number, snapshots.read(number)?)),
+        Some(number) => snapshots
+            .read(number)
+            .map(|blob| Peeked::Snapshot { node, number, blob }),
         None => Ok(Peeked::NoSnapshot),
     };
     match latest() {
@@ -51,15 +64,4 @@ pub fn with_copy<T>(dir: &Path, read: impl FnOnce(&OpenedStore) -> T) -> Result<
     }
     let opened = Storage::Directory(copy.path().to_owned()).open()?;
     Ok(read(&opened))
-}
-
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.is_dir() {
-        return fs::copy(from, to).map(drop);
-    }
-    fs::create_dir(to)?;
-    fs::read_dir(from)?.try_for_each(|entry| {
-        let name = entry?.file_name();
-        copy_all(&from.join(&name), &to.join(&name))
-    })
 }

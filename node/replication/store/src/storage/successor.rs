@@ -5,11 +5,16 @@
 //! DIR/migrated/           the successor once it is durable
 //! DIR/before-migration/   the former store
 //! ```
-//! The rename from the first to the second decides. Whoever opens the directory next moves the
-//! files, in steps that can be repeated.
+//! The rename from the first to the second decides. Whoever opens the directory next puts the
+//! files in place, in steps that can be repeated. They are copied, because before Linux 5.19
+//! Landlock forbids a confined member to move a file to another directory.
 
-use super::{StoreError, make_dir, snapshot_file::sync_dir};
-use evergate_files::{Readers, write_anew};
+use super::{
+    StoreError,
+    copy::{copy_all, remove_all},
+    make_dir,
+    snapshot_file::sync_dir,
+};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -38,9 +43,7 @@ impl Successor {
         let dir = dir.to_owned();
         let successor = Self { dir };
         let path = successor.path();
-        if path.exists() {
-            fs::remove_dir_all(&path).map_err(StoreError::io(&path))?;
-        }
+        remove_all(&path).map_err(StoreError::io(&path))?;
         make_dir(&path)?;
         Ok(successor)
     }
@@ -73,46 +76,62 @@ impl Successor {
     }
 }
 
-/// Whether a committed successor has yet to be moved into place.
+/// Whether a committed successor has yet to be put in place.
 pub(super) fn is_pending(dir: &Path) -> bool {
     dir.join(FINISHED).exists()
 }
 
-/// Moves a committed successor into place, if there is one.
+/// Puts a committed successor in place, if there is one.
 pub(super) fn finish(dir: &Path) -> Result<(), StoreError> {
     if !is_pending(dir) {
         return Ok(());
     }
-    let meta = dir.join(META);
-    let lock = fs::File::open(&meta).map_err(StoreError::io(&meta))?;
-    lock.try_lock()
-        .map_err(|_| StoreError::InUse(dir.to_owned()))?;
+    // The first file is replaced below, so only the second excludes another such call to the end.
+    let _locks = [lock(dir)?, lock(&dir.join(FINISHED))?];
     make_dir(&dir.join(KEPT))?;
-    move_files(dir).map_err(StoreError::io(dir))
+    install(dir).map_err(StoreError::io(dir))
 }
 
-fn move_files(dir: &Path) -> io::Result<()> {
+fn lock(store: &Path) -> Result<fs::File, StoreError> {
+    let meta = store.join(META);
+    let file = fs::File::open(&meta).map_err(StoreError::io(&meta))?;
+    file.try_lock()
+        .map_err(|_| StoreError::InUse(store.to_owned()))?;
+    Ok(file)
+}
+
+fn install(dir: &Path) -> io::Result<()> {
     let new = dir.join(FINISHED);
     let kept = dir.join(KEPT);
-    let sync = || [dir, &kept, &new].into_iter().try_for_each(sync_dir);
-    sync()?;
     let entries = fs::read_dir(&new)?.map(|entry| Ok(entry?.file_name()));
-    let mut names = entries.collect::<io::Result<Vec<_>>>()?;
-    // The directory is never without this file, or it would count as empty.
-    names.sort_by_key(|name| name == META);
-    for name in names {
-        let present = dir.join(&name);
-        if present.exists() && !kept.join(&name).exists() {
-            if name == META {
-                write_anew(&kept.join(&name), &fs::read(&present)?, Readers::Owner)?;
-            } else {
-                fs::rename(&present, kept.join(&name))?;
-            }
-            sync()?;
+    let names = entries.collect::<io::Result<Vec<_>>>()?;
+    for name in &names {
+        if dir.join(name).exists() && !kept.join(name).exists() {
+            replace(&kept.join(name), &dir.join(name))?;
         }
-        fs::rename(new.join(&name), present)?;
-        sync()?;
     }
-    fs::remove_dir(&new)?;
-    sync_dir(dir)
+    // Nothing is replaced before the whole former store is durable in its new place.
+    sync_dir(&kept)?;
+    sync_dir(dir)?;
+    for name in &names {
+        replace(&dir.join(name), &new.join(name))?;
+    }
+    // The successor must be whole for as long as it has this name.
+    let spent = dir.join(UNFINISHED);
+    sync_dir(dir)?;
+    fs::rename(&new, &spent)?;
+    sync_dir(dir)?;
+    remove_all(&spent)
+}
+
+/// Puts a copy of `source` at `place`, where it appears whole or not at all. A file that is there
+/// stays until then: without its `meta`, a store would count as empty.
+fn replace(place: &Path, source: &Path) -> io::Result<()> {
+    let draft = place.with_extension("part");
+    remove_all(&draft)?;
+    copy_all(source, &draft)?;
+    if place.is_dir() {
+        remove_all(place)?;
+    }
+    fs::rename(draft, place)
 }
