@@ -115,8 +115,15 @@ pub(super) fn compare(stage: &Stage, frozen: &Path, origin: Origin) -> Result<()
         let file = frozen.join(listing.file());
         if file.exists() && (listing.is_in_backup || origin == Origin::State) {
             let mut then = items(serde_json::from_slice(&fs::read(file)?)?);
-            // The backup was made during its own call.
-            then.retain(|item| origin == Origin::State || item["call"] != "Backup");
+            // The backup was made during its own call, which had no result yet.
+            let is_open = |item: &&mut Value| origin == Origin::Backup && item["call"] == "Backup";
+            for item in then
+                .iter_mut()
+                .filter(is_open)
+                .filter_map(Value::as_object_mut)
+            {
+                item.remove("result");
+            }
             let now = serde_json::from_str(&listing.run(stage)?)?;
             compare_items(listing, &then, &items(now)).context(listing.command)?;
         }

@@ -74,10 +74,13 @@ impl MemberHandle {
     /// The date of a past time of the cluster's clock, in Unix milliseconds. Later outages do not
     /// shift it. This reads the state.
     pub fn date_of(&self, at: UnixMillis) -> u64 {
-        match self.replica.read(|state| state.former_calendar_time(at)) {
-            Some(date) => date.0,
-            None => self.clock.shown(at),
-        }
+        // The state's calendar still dates what came before an outage that it has not learned of.
+        let is_dated = at <= self.clock.calendar_agreed();
+        let date = self.replica.read(|state| {
+            let present = is_dated.then(|| state.calendar_time(at));
+            state.former_calendar_time(at).or(present)
+        });
+        date.map_or_else(|| self.clock.shown(at), |date| date.0)
     }
 }
 

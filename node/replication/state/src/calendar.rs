@@ -22,7 +22,7 @@ pub(crate) struct Calendar {
 /// A token, and its expiry times on the cluster's clock.
 pub(crate) type TokenExpiries<'a> = (TokenDigest, Vec<&'a mut UnixMillis>);
 
-/// A time of the cluster's clock, and an offset that held before that time.
+/// A time of the cluster's clock, and an offset that held up to that time.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Period {
     until: UnixMillis,
@@ -65,7 +65,7 @@ impl State {
     /// The calendar time at which the cluster's clock read `at`, if the offset has changed since.
     pub fn former_calendar_time(&self, at: UnixMillis) -> Option<UnixMillis> {
         let mut former = self.records().calendar.former.iter();
-        let period = former.find(|period| at < period.until)?;
+        let period = former.find(|period| at <= period.until)?;
         Some(UnixMillis(at.0.saturating_add_signed(period.offset)))
     }
 

@@ -43,9 +43,9 @@ fn the_past_keeps_its_dates_however_many_small_corrections_follow() {
         apply(&mut state, set_offset(90_000 + n.cast_signed(), 300 + n));
     }
     let restored = State::from_snapshot(&state.next_generation().to_snapshot()).unwrap();
-    let dates = [99, 100, 1000].map(|at| restored.former_calendar_time(UnixMillis(at)));
+    let dates = [100, 101, 1000].map(|at| restored.former_calendar_time(UnixMillis(at)));
     assert_eq!(
         dates,
-        [Some(UnixMillis(99)), Some(UnixMillis(50_100)), None]
+        [Some(UnixMillis(100)), Some(UnixMillis(50_101)), None]
     );
 }
