@@ -462,6 +462,9 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
     );
     branch.has_its_tunnel()?;
     hosts.follow("m2", INSTALL, "Removing")?;
+    let left = hosts.run("m2", "ls -A /etc/evergate")?;
+    let is_key = |name: &str| name.starts_with("former-");
+    ensure!(!left.is_empty() && left.lines().all(is_key), "{left}");
     hosts.run(
         "m2",
         "nft delete table ip filter; nft delete table ip6 filter",

@@ -56,9 +56,9 @@ pub enum KeyNeeded {
     Sealing(KeyId),
     /// A member's disk may have something that only the key opens.
     #[error(
-        "the members may still need cluster key {0}, since {1} has not finished a rotation: start all members, and run `ctl keys rotate`"
+        "a member may still need cluster key {0}: start all members, and finish the rotation with `ctl keys rotate`"
     )]
-    ByMember(KeyId, String),
+    ByMember(KeyId),
     /// No backup is known to open without the key.
     #[error(
         "the newest backup may need cluster key {0}: finalise any upgrade, and run `ctl backup`"
@@ -137,8 +137,8 @@ impl State {
         if self.sealing_key() == Some(key) {
             return Err(KeyNeeded::Sealing(key));
         }
-        if let Some(member) = self.members_with_former_key().next() {
-            return Err(KeyNeeded::ByMember(key, member.to_owned()));
+        if self.members_with_former_key().next().is_some() {
+            return Err(KeyNeeded::ByMember(key));
         }
         match self.newest_backup() {
             Some(backup) if self.sealing_key() == Some(backup.key) => Ok(()),

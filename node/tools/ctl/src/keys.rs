@@ -89,6 +89,13 @@ async fn rotate(
     arguments: &CtlArgs,
     place: Option<&Path>,
 ) -> Result<String, CtlError> {
+    // Only the packages make this directory.
+    if place.is_none() && !Path::new(BACKUPS).exists() {
+        evergate_files::create_directory(Path::new(BACKUPS)).map_err(|error| {
+            let why = format!("cannot create {BACKUPS} ({error}): name a place for the backup");
+            CtlError::Refused(why)
+        })?;
+    }
     let keep_all = place.is_none_or(Path::is_dir).then_some(NonZeroUsize::MAX);
     let destination = || Destination::choose(place.unwrap_or(Path::new(BACKUPS)), keep_all);
     // A bad place is refused before anything changes. A directory may get a further backup

@@ -5,8 +5,9 @@ use crate::backup;
 use evergate_api::AdminError;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{PruneKeysRequest, PruneKeysResponse, RetiredKey};
-use evergate_state::{KeyId, State};
+use evergate_state::{KeyId, State, Topic};
 use futures::future::join_all;
+use tokio::time::timeout;
 
 /// Answers PruneKeys.
 pub(crate) async fn prune(
@@ -38,7 +39,18 @@ pub(crate) async fn prune(
             )),
         });
     }
+    if response.steps.is_empty() {
+        // The keys are gone even if a member is slow to say so.
+        let _ = timeout(files::REPLY_TIMEOUT, until_unlisted(node, &keys)).await;
+    }
     Ok(response)
+}
+
+/// Waits until the members have announced that they no longer have these keys.
+async fn until_unlisted(node: &RunningMember, keys: &[KeyId]) {
+    let mut applied = node.replica.follow(Topic::Entries);
+    let is_listed = |state: &State| state.held_keys().iter().any(|key| keys.contains(key));
+    while node.replica.read(is_listed) && applied.changed().await.is_ok() {}
 }
 
 /// The named keys, or else all retired ones, if each may be removed.

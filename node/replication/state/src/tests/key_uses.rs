@@ -61,13 +61,13 @@ fn reseal(state: &mut State) {
 #[test]
 fn a_key_stays_while_a_disk_or_the_newest_backup_may_need_it() {
     let mut state = two();
-    let by = |key, member: &str| Err(KeyNeeded::ByMember(key, member.into()));
+    let by = |key| Err(KeyNeeded::ByMember(key));
     announce(&mut state, "a", &[NEW, OLD], &[OLD]);
     assert_eq!(state.check_key_removal(OLD), Err(KeyNeeded::Sealing(OLD)));
-    assert_eq!(state.check_key_removal(NEW), by(NEW, "a"));
+    assert_eq!(state.check_key_removal(NEW), by(NEW));
     announce(&mut state, "b", &[NEW, OLD], &[OLD, NEW]);
     announce(&mut state, "a", &[NEW, OLD], &[NEW]);
-    assert_eq!(state.check_key_removal(OLD), by(OLD, "b"));
+    assert_eq!(state.check_key_removal(OLD), by(OLD));
     reseal(&mut state);
     assert_eq!(state.check_key_removal(OLD), Err(KeyNeeded::ByBackup(OLD)));
     back_up(&mut state, NEW, None);
@@ -77,7 +77,7 @@ fn a_key_stays_while_a_disk_or_the_newest_backup_may_need_it() {
     apply(&mut state, Command::NoteBackup(UnixMillis(200)));
     assert_eq!(state.check_key_removal(OLD), Err(KeyNeeded::ByBackup(OLD)));
     apply(&mut state, register("c", 1));
-    assert_eq!(state.check_key_removal(OLD), by(OLD, "c"));
+    assert_eq!(state.check_key_removal(OLD), by(OLD));
 }
 
 #[test]
