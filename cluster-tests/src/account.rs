@@ -49,10 +49,14 @@ impl Account {
     }
 
     fn code(&self, now: Duration) -> Result<String> {
-        let time = format!("@{}", now.as_secs());
-        let code = run(&["oathtool", "--totp", "--base32", "--now", &time, &self.key])?;
-        Ok(code.trim().to_owned())
+        one_time_code(&self.key, &format!("@{}", now.as_secs()))
     }
+}
+
+/// The one-time code of a key, at a time in the notation of `date`.
+pub fn one_time_code(key: &str, time: &str) -> Result<String> {
+    let code = run(&["oathtool", "--totp", "--base32", "--now", time, key])?;
+    Ok(code.trim().to_owned())
 }
 
 impl Device {

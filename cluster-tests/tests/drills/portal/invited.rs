@@ -3,6 +3,7 @@
 use super::reach::{AT_ONCE, DATABASE, RESOLVER, Reach, TO_WIKI, WIKI};
 use super::{LAPTOP, ctl, ctl_json, enable_remote_access, is_refusal, is_signed_out};
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::account::one_time_code;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::console::{Answer, Client, attribute, text_of};
 use evergate_cluster_tests::inner::Download;
@@ -69,9 +70,7 @@ impl Office {
 
 /// The one-time code of a key, so many seconds from now.
 fn code(key: &str, ahead: u32) -> Result<String> {
-    let time = format!("now + {ahead} seconds");
-    let code = run(&["oathtool", "--totp", "--base32", "--now", &time, key])?;
-    Ok(code.trim().to_owned())
+    one_time_code(key, &format!("now + {ahead} seconds"))
 }
 
 /// Returns Bob's browser, and the key of his one-time codes.

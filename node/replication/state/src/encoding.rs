@@ -64,6 +64,7 @@ impl Command {
     }
 }
 
+// These two are not generic, so an inlining caller does not compile CBOR for every command again.
 fn write_named(command: &Command, out: &mut Vec<u8>) -> Result<(), Unencodable> {
     section::write_named(command, out)
 }

@@ -1,8 +1,8 @@
 //! Shares the gateways of a release, so that every member is an endpoint of their Services.
 //!
-//! The chart writes each gateway once and unshared. Here it
-//! gets a sibling for each further member: `main` stays, with its ID and SAs, and `main.1`,
-//! `main.2` and so on are added. Each has an EndpointSlice, which leads to the pod that serves it.
+//! The chart writes each gateway once and unshared. Here it gets a sibling for each further member:
+//! `main` stays, with its ID and SAs, and `main.1`, `main.2` and so on are added. Each has an
+//! EndpointSlice, which leads to the pod that serves it.
 
 use super::{
     fragment::{Entry, Fragment},
