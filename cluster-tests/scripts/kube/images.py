@@ -8,11 +8,13 @@ from .shell import TOP, WORK, run, say
 
 IMAGES = WORK / "images"
 PAUSE = "localhost/pause:1"
+# The tag of the image with a release whose state must be migrated.
+OLDER = "older"
 # For peers and members outside of the cluster.
 EVERGATE = IMAGES / "evergate"
 
 
-def build(binaries, debian):
+def build(binaries, debian, older):
     """Builds the images that are older than the programs."""
     IMAGES.mkdir(parents=True, exist_ok=True)
     if not binaries:
@@ -42,8 +44,20 @@ def build(binaries, debian):
             for program in ["evergate", "evergated"]:
                 run("strip", "-o", IMAGES / program, binaries / program)
             built.write_text(stamp)
+    if older:
+        build_older(older, binaries / "evergate-kubernetes")
     if not (IMAGES / "pause.tar").exists():
         build_pause()
+
+
+def build_older(program, controller):
+    """Gives the one program of a release before 0.2.0 an image, with today's controller."""
+    with tempfile.TemporaryDirectory(dir=IMAGES) as work:
+        for name in ["evergate", "evergated"]:
+            Path(work, name).symlink_to(program)
+        Path(work, controller.name).symlink_to(controller)
+        output = [f"--name=localhost/evergate:{OLDER}", f"--output={IMAGES}/older.tar"]
+        say(run(TOP / "helm/build-image", f"--binaries={work}", *output).strip())
 
 
 def build_pause():

@@ -8,6 +8,7 @@ import time
 from datetime import datetime
 
 from . import cluster, network, outside
+from .images import OLDER
 from .release import NAME, installed
 from .shell import EXAMPLES, RUN, ensure, get, kubectl, run, running, say, tools, until
 
@@ -239,3 +240,26 @@ def recovery(options):
             with outside.pings() as pings:
                 pings.flow()
         say("  two of three volumes were lost; the cluster has three members again, and a tunnel")
+
+
+def migration(options):
+    say("migration")
+    with installed("hostNetwork", options.pace, image={"tag": OLDER}) as release:
+        release.settle()
+        first, *others = sorted(release.pods())
+        # That release refuses the policy of today's controller. A token tells a migration from a
+        # recovery, which would drop it.
+        release.ctl(first, "token", "create", "kept", "--role=reader")
+        del release.values["image"]
+        for value in (first, ""):
+            release.values["recoverFrom"] = value
+            release.helm("upgrade")
+        release.settle()
+        for pod in others:
+            tokens = release.ctl(pod, "token", "list")
+            ensure("kept" in [token["name"] for token in tokens], f"{pod} has {tokens}")
+        with outside.strongswan(release.addresses[0], release.psk):
+            first_tunnel(release)
+            with outside.pings() as pings:
+                pings.flow()
+        say("  the older release's state was migrated; three members have it, and a tunnel")

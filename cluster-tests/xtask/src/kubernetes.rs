@@ -2,16 +2,18 @@
 
 use crate::{
     binaries::Peers,
+    earlier,
     project::{absolute, exec, names, need_root, script, target},
 };
 use anyhow::Result;
 use clap::ValueEnum;
+use evergate_cluster_tests::earlier::OLDER;
 use std::{ffi::OsString, path::PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The parts to run
-    #[arg(default_values = ["hostNetwork", "service", "external", "small", "recovery"])]
+    #[arg(default_values = ["hostNetwork", "service", "external", "small", "recovery", "migration"])]
     parts: Vec<Part>,
     /// Take evergate and evergate-kubernetes from this directory instead of compiling them
     #[arg(long, value_name = "DIR", value_parser = absolute)]
@@ -50,6 +52,8 @@ enum Part {
     Small,
     /// Lose two volumes of three, and start again from the third
     Recovery,
+    /// Install a release before 0.2.0, and migrate its state
+    Migration,
     /// Spread peers over the members behind a Service, and kill, drain and scale those
     Shared,
     /// Measure the gap after a kill, with Kubernetes and without
@@ -73,6 +77,9 @@ impl Args {
         if self.parts.iter().any(|part| with_bench.contains(part)) {
             let directory = self.binaries.clone().unwrap_or_else(|| target("release"));
             kubernetes.env("BENCH_BIN", self.peers.beside(&directory.join("evergate"))?);
+        }
+        if self.parts.contains(&Part::Migration) {
+            kubernetes.arg("--older").arg(earlier::build(OLDER)?);
         }
         if let Some(directory) = self.binaries {
             kubernetes.arg("--binaries").arg(directory);
