@@ -153,7 +153,12 @@ fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()
     frozen.member(first).offline(&recover)?;
     let said = frozen.member(first).offline(&recover)?;
     ensure!(said.contains("migrated already"), "{said}");
+    // A second migrated copy is a mistake, which must not cost what the first has done since.
+    frozen.member(1 - first).offline(&recover)?;
     frozen.spawn(first)?;
+    until(secs(60), "one member has all, with the right dates", || {
+        frozen.lists_the_same(first).map(|()| true)
+    })?;
     frozen.spawn(1 - first)?;
     frozen.start(BEHIND, MEMBERS)?;
     for n in 0..MEMBERS {

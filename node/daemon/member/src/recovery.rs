@@ -9,7 +9,7 @@ use evergate_config::{ClusterConfig, Config, MemberTable, review};
 use evergate_gateway::clock;
 use evergate_host::probe_address;
 use evergate_ownership::{election::RaftNode, paths::split};
-use evergate_state::State;
+use evergate_state::{BackupRecord, State};
 use evergate_store::{Backup, Disk, Generation, KeyRing, Storage};
 use ipnet::IpNet;
 use nix::unistd::{geteuid, setfsgid, setfsuid};
@@ -75,7 +75,12 @@ impl RecoveryContext {
 
     /// Checks that the new generation would harm nobody: that none of the `known` or configured
     /// members answers, and that no host has an address that the generation claims.
-    fn check_gone(&self, mut known: Vec<RaftNode>, state: &State) -> anyhow::Result<()> {
+    fn check_gone(
+        &self,
+        mut known: Vec<RaftNode>,
+        state: &State,
+        advice: &str,
+    ) -> anyhow::Result<()> {
         known.retain(|node| !node.address.is_empty());
         for node in configured(self) {
             if known.iter().all(|other| other.address != node.address) {
@@ -85,7 +90,7 @@ impl RecoveryContext {
         let answers = look_for(known.iter())?;
         ensure!(
             answers.is_empty(),
-            "a member answers at the address of {}, and nothing was changed. {ALTERNATIVES}. Otherwise stop what listens there",
+            "a member answers at the address of {}, and nothing was changed. {advice}",
             answers.join(", ")
         );
         for gateway in &state.policy().gateways {
@@ -101,7 +106,7 @@ impl RecoveryContext {
                 }
                 let found = match is_in_use {
                     Some(true) => bail!(
-                        "another host has {address}, the address of gateway {:?}, and nothing was changed. {ALTERNATIVES}",
+                        "another host has {address}, the address of gateway {:?}, and nothing was changed. {advice}",
                         gateway.name
                     ),
                     Some(false) => "no other host has it",
@@ -150,10 +155,17 @@ impl RecoveryContext {
             keys: Vec::new(),
         };
         let name = &self.member.name;
+        let record = BackupRecord {
+            key: Backup::key_of(&bytes)?,
+            taken: backup.taken,
+            member: name.clone(),
+            file: std::path::absolute(path)?.display().to_string(),
+            clear_of: None,
+        };
         let seed = NewGeneration {
             generation: following(backup.generation),
             member: node((name.clone(), address(name, self.config.cluster.as_ref())?)),
-            state: backup.state,
+            state: backup.state.restored_from(record),
         };
         say(&describe_new(&seed))?;
         let in_file = &self.config.policy.gateways;
@@ -248,10 +260,12 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     };
     say(&describe_old(&stored, name))?;
     say(&describe_new(&seed))?;
+    let mut advice = ALTERNATIVES;
     if stored.needs_migration() {
         say(MIGRATION)?;
+        advice = BEFORE_MIGRATION;
     }
-    context.check_gone(others, &seed.state)?;
+    context.check_gone(others, &seed.state, advice)?;
     context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);
@@ -277,7 +291,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
         "{} is not empty: restore needs an empty directory",
         context.member.state_dir.display()
     );
-    context.check_gone(members, &seed.state)?;
+    context.check_gone(members, &seed.state, ALTERNATIVES)?;
     context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);
@@ -313,7 +327,11 @@ pub fn rehearse(config: Config, backup: &Path) -> anyhow::Result<()> {
 }
 
 const ALTERNATIVES: &str = "While more than half of the voters run, replace a lost host with \
-    `evergate join`, and try a backup with `evergate restore --rehearse`";
+    `evergate join`, and try a backup with `evergate restore --rehearse`. Otherwise stop what runs \
+    there";
+
+const BEFORE_MIGRATION: &str = "If another member was migrated already, just start this one. \
+    Otherwise stop all members and arbiters first";
 
 const MIGRATION: &str = "the state is from a release before 0.2.0, and will be migrated: tokens, \
     sign-ins and the other members are kept too\n";

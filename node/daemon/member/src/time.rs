@@ -103,10 +103,11 @@ fn offset_of(date: UnixMillis, clock: &ClusterClock) -> i64 {
 }
 
 /// The offsets of this host and of the members that answer, and the number that makes a majority.
-/// Arbiters do not count.
+/// Arbiters do not count, nor do learners that have never run here, as after a migration.
 async fn ask_for_offsets(replica: &Replica, clock: &ClusterClock) -> (Vec<i64>, usize) {
     let cluster = replica.cluster();
-    let members = cluster.serving_members();
+    let mut members = cluster.serving_members();
+    replica.read(|state| members.retain(|m| m.voter || state.member(&m.name).is_some()));
     let others = members.iter().filter(|member| member.id != cluster.id());
     let offsets = others.map(|member| async {
         let call = Some(Call::Readiness(ReadinessRequest {}));

@@ -72,6 +72,13 @@ impl State {
         &self.body.key_uses.backups
     }
 
+    /// Puts on record the backup that this state was read from, which cannot have its own record.
+    #[must_use]
+    pub fn restored_from(mut self, backup: BackupRecord) -> Self {
+        self.body.key_uses.backups.push(backup);
+        self
+    }
+
     /// The number of a key's backups that are older than those on record.
     pub fn unlisted_backups(&self, key: KeyId) -> u64 {
         self.body.key_uses.unlisted.get(&key).copied().unwrap_or(0)

@@ -148,8 +148,9 @@ pub enum JoinError {
 }
 
 const MIGRATION_STEP: &str = "Stop all members, and install this release on each. Then run \
-    `evergate recover --the-others-are-gone` on the member with the longest log, which `evergate \
-    recover` shows. Start that member, and then the others, which rejoin. Only the SAs end";
+    `evergate recover --the-others-are-gone` on one member only: that with the longest log, which \
+    `evergate recover` shows. Once that member runs, start the others, which rejoin. Only the SAs \
+    end";
 
 impl JoinError {
     /// Whether only another release or a migration can help, and no further start.

@@ -195,7 +195,7 @@ pub(super) fn others(configured: &[RaftNode], stored: &MemberList, own: &str) ->
 }
 
 /// The error for a member of a superseded generation.
-fn superseded(own: Generation, later: Generation) -> JoinError {
+pub(super) fn superseded(own: Generation, later: Generation) -> JoinError {
     JoinError::Superseded {
         own: own.number,
         later: later.number,

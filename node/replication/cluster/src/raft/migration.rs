@@ -3,7 +3,8 @@
 //! One member's copy becomes the first snapshot of a new generation: by itself if there is no other
 //! member, and otherwise by `evergate recover`. That generation lists the other members as
 //! learners. Each of them finds that out when it starts, sets its own copy aside, and rejoins like
-//! a member that has lost its disk. [`Migration`] knows the old formats.
+//! a member that has lost its disk. If several copies were migrated, the one that starts first
+//! counts. [`Migration`] knows the old formats.
 
 use super::{
     JoinConfig, JoinError, OfflineStore, RaftConfig,
@@ -147,14 +148,19 @@ pub(super) async fn open(config: &mut RaftConfig) -> Result<OpenedStore, JoinErr
         stored.migrate(meta.generation.next(now()), own).await?;
         return Ok(config.storage.open()?);
     }
-    let latest = if found.migration.is_some() {
-        latest_generation(config, &listed).await?
+    let own = meta.generation;
+    let is_outdated = if found.migration.is_some() {
+        latest_generation(config, &listed).await? > Some(own)
     } else if found.is_of_older_arbiter(meta) {
-        Some(await_generation(config, &listed).await?)
+        await_generation(config, &listed).await? > own
+    } else if meta.starts == 0 && listed.nodes.len() > 1 {
+        // This copy is migrated and has never run. It must not supersede one that has.
+        let running = latest_generation(config, &listed).await?;
+        running.is_some_and(|running| running != own && running.number >= own.number)
     } else {
-        return Ok(opened);
+        false
     };
-    if latest > Some(meta.generation) {
+    if is_outdated {
         set_aside(config, &dir, &listed)?;
         drop(opened);
         let opened = config.storage.open()?;

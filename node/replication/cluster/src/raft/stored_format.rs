@@ -3,6 +3,7 @@
 
 use super::{
     JoinError,
+    generation_guard::superseded,
     machine::split_header,
     migration::inspect,
     types::{RaftNode, is_arbiter},
@@ -36,15 +37,28 @@ pub enum StoredFormat {
 /// Examines a state directory. For an arbiter's, any key will do.
 ///
 /// # Errors
-/// If the state is damaged, is sealed with another key, is from a later release, or must be
-/// migrated by an operator.
+/// If the state is damaged, is sealed with another key, is from a later release, must be
+/// migrated by an operator, or belongs to a generation that has ended.
 pub fn stored_format(dir: &Path, ring: &KeyRing) -> Result<StoredFormat, JoinError> {
-    let (number, mut blob) = match peek(dir)? {
-        Peeked::Nothing => return Ok(StoredFormat::Empty),
-        Peeked::NoSnapshot => return by_log(dir, ring),
-        Peeked::Snapshot { node, .. } if is_arbiter(node) => return by_log(dir, ring),
-        Peeked::Snapshot { number, blob, .. } => (number, Plaintext(blob)),
+    let Some(Peeked { meta, snapshot }) = peek(dir)? else {
+        return Ok(StoredFormat::Empty);
     };
+    let format = match snapshot.filter(|_| !is_arbiter(meta.node)) {
+        Some((number, blob)) => by_snapshot(dir, ring, number, Plaintext(blob)),
+        None => by_log(dir, ring),
+    }?;
+    match meta.superseded {
+        Some(later) => Err(superseded(meta.generation, later)),
+        None => Ok(format),
+    }
+}
+
+fn by_snapshot(
+    dir: &Path,
+    ring: &KeyRing,
+    number: u64,
+    mut blob: Plaintext,
+) -> Result<StoredFormat, JoinError> {
     let mut sealer = Sealer::new(ring.clone())?;
     let plain = sealer
         .open(BlobKind::Snapshot, number, &mut blob.0)

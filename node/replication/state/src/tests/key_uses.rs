@@ -150,3 +150,15 @@ fn the_records_are_bounded_and_go_with_their_key() {
     back_up(&mut state, NEW, None);
     assert!(state.backups().iter().all(|backup| backup.key == NEW));
 }
+
+#[test]
+fn a_restored_backup_is_on_record_but_is_no_backup_of_the_new_generation() {
+    let former = two();
+    let own = BackupRecord {
+        file: "restored".into(),
+        ..former.backups()[0].clone()
+    };
+    let state = restored(&former.next_generation().restored_from(own.clone()));
+    assert_eq!(state.backups(), [former.backups()[0].clone(), own]);
+    assert_eq!(state.newest_backup(), None);
+}

@@ -7,47 +7,38 @@ use super::{
 };
 use std::{io, path::Path};
 
-/// A store's latest snapshot.
+/// What a store has beside its log.
 #[derive(Debug)]
-pub enum Peeked {
-    /// There is no store, or it is being replaced.
-    Nothing,
-    /// The store has only its log.
-    NoSnapshot,
-    /// The store has a snapshot.
-    Snapshot {
-        /// The ID of the store's node.
-        node: u64,
-        /// The snapshot's number.
-        number: u64,
-        /// The snapshot's content.
-        blob: Vec<u8>,
-    },
+pub struct Peeked {
+    /// The metadata.
+    pub meta: Meta,
+    /// The number and the content of the latest snapshot.
+    pub snapshot: Option<(u64, Vec<u8>)>,
 }
 
-/// Checks the metadata of the store in a directory, and reads its latest snapshot.
+/// Reads the metadata and the latest snapshot of the store in a directory. Returns `None` if there
+/// is no store, or it is being replaced.
 ///
 /// # Errors
 /// If either cannot be read, is damaged, or is in an unknown version.
-pub fn peek(dir: &Path) -> Result<Peeked, StoreError> {
+pub fn peek(dir: &Path) -> Result<Option<Peeked>, StoreError> {
     if successor::is_pending(dir) {
-        return Ok(Peeked::Nothing);
+        return Ok(None);
     }
-    let Some(Meta { node, .. }) = meta::read(&dir.join("meta"))? else {
-        return Ok(Peeked::Nothing);
+    let Some(meta) = meta::read(&dir.join("meta"))? else {
+        return Ok(None);
     };
     let snapshots = SnapshotDir(dir.join("snapshots"));
     let latest = || match snapshots.numbers()?.pop() {
-        Some(number) => snapshots
-            .read(number)
-            .map(|blob| Peeked::Snapshot { node, number, blob }),
-        None => Ok(Peeked::NoSnapshot),
+        Some(number) => Ok(Some((number, snapshots.read(number)?))),
+        None => Ok(None),
     };
-    match latest() {
+    let snapshot = match latest() {
         // The member has replaced it since it was listed.
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => latest(),
         found => found,
-    }
+    }?;
+    Ok(Some(Peeked { meta, snapshot }))
 }
 
 /// Calls a function with a temporary copy of the store in a directory. sled writes when it opens,
