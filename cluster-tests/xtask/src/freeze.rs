@@ -21,7 +21,7 @@ use std::{fs, path::Path};
 const MAX_SIZE: u64 = 300_000;
 
 /// The same for each member of a full state, whose sealed log cannot be compressed.
-const MAX_FULL_SIZE: u64 = 700_000;
+const MAX_FULL_SIZE: u64 = 1_000_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
