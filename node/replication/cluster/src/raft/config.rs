@@ -127,6 +127,14 @@ pub enum JoinError {
         /// The later generation's number.
         later: u64,
     },
+    /// Two members have each begun a generation with this number, and the other's is the later.
+    #[error(
+        "this member and another have each begun a generation {0}, and the other's counts, so \
+         this member serves nothing. What was changed here since is only in this state. To keep \
+         it, stop all members and run `evergate recover` here. To give it up, run `evergate \
+         reset` and `evergate join`"
+    )]
+    Forked(u64),
     /// The state is from a release before 0.2.0, and has other members.
     #[error(
         "it is from a release before 0.2.0, with whose members this one cannot run. Its own \
@@ -147,10 +155,10 @@ pub enum JoinError {
     Raft(String),
 }
 
-const MIGRATION_STEP: &str = "Stop all members, and install this release on each. Then run \
-    `evergate recover --the-others-are-gone` on one member only: that with the longest log, which \
-    `evergate recover` shows. Once that member runs, start the others, which rejoin. Only the SAs \
-    end";
+const MIGRATION_STEP: &str = "If a member was migrated already, start that one, and then this \
+    one. Otherwise stop all members, install this release on each, and run `evergate recover \
+    --the-others-are-gone` on one only: that with the longest log, which `evergate recover` \
+    shows. Start that member, and then the others, which rejoin. Only the SAs end";
 
 impl JoinError {
     /// Whether only another release or a migration can help, and no further start.

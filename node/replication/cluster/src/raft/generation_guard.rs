@@ -196,6 +196,9 @@ pub(super) fn others(configured: &[RaftNode], stored: &MemberList, own: &str) ->
 
 /// The error for a member of a superseded generation.
 pub(super) fn superseded(own: Generation, later: Generation) -> JoinError {
+    if own.number == later.number {
+        return JoinError::Forked(own.number);
+    }
     JoinError::Superseded {
         own: own.number,
         later: later.number,

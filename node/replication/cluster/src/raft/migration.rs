@@ -3,8 +3,8 @@
 //! One member's copy becomes the first snapshot of a new generation: by itself if there is no other
 //! member, and otherwise by `evergate recover`. That generation lists the other members as
 //! learners. Each of them finds that out when it starts, sets its own copy aside, and rejoins like
-//! a member that has lost its disk. If several copies were migrated, the one that starts first
-//! counts. [`Migration`] knows the old formats.
+//! a member that has lost its disk. So does a second migrated copy that finds the first
+//! running. [`Migration`] knows the old formats.
 
 use super::{
     JoinConfig, JoinError, OfflineStore, RaftConfig,

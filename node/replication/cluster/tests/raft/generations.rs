@@ -198,3 +198,32 @@ async fn a_restore_that_broke_off_is_begun_again() {
     assert!(!open().await.is_empty());
     assert_eq!(lab.start(0).await.unwrap().cluster().generation().number, 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_met_a_twin_of_its_generation_can_be_recovered_again() {
+    let mut lab = Lab::new(3);
+    for replica in lab.start_all().await {
+        kill(replica).await;
+    }
+    let config = lab.config(0);
+    let own = recover(&config, &lab.members[0]).await;
+    let m0 = within(Replica::join(config)).await.unwrap();
+    take(&m0, 1, 1).await;
+    kill(m0).await;
+    let twin = Generation {
+        founded: own.founded + 1,
+        ..own
+    };
+    let mut store = lab.config(0).storage.open().unwrap().store;
+    let met = Meta {
+        superseded: Some(twin),
+        ..store.meta()
+    };
+    store.set_meta(met).unwrap();
+    drop(store);
+    assert!(matches!(lab.start(0).await, Err(JoinError::Forked(2))));
+    let config = lab.config(0);
+    recover(&config, &lab.members[0]).await;
+    let m0 = within(Replica::join(config)).await.unwrap();
+    assert_eq!(epoch(&m0, 1), 1);
+}
