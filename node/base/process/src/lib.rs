@@ -1,5 +1,5 @@
-//! What `evergate` and `evergated` both need as processes: the log, systemd, exit statuses, the turn
-//! for a restart, and the commands that the one hands over to the other.
+//! What `evergate` and `evergated` both need as processes: the log, systemd, exit statuses, the
+//! turn for a restart, and the commands that the one hands over to the other.
 
 pub mod daemon;
 pub mod exit;

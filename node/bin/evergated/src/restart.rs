@@ -1,4 +1,4 @@
-//! `evergate await-restart`: what `ctl wait --for restartable` does, for a voter that has no socket.
+//! `evergate await-restart`: `ctl wait --for restartable` for a voter that has no socket.
 
 use crate::stored;
 use anyhow::{Context, anyhow};
