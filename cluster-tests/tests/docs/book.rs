@@ -39,3 +39,17 @@ fn the_readme_has_the_commands_of_the_first_cluster() -> Result<()> {
     ensure!(shown == expected, "{shown:#?} instead of {expected:#?}");
     Ok(())
 }
+
+#[test]
+fn the_readme_repeats_the_manual() -> Result<()> {
+    let drill = commands("docs/start/first-cluster.md", "Kill the active member")?;
+    let shown = commands("README.md", "A failover drill")?;
+    ensure!(shown == drill, "{shown:#?} instead of {drill:#?}");
+    let chart = commands("docs/how-to/kubernetes.md", "The first tunnel")?;
+    let shown = commands("README.md", "On Kubernetes")?;
+    ensure!(
+        !shown.is_empty() && chart.starts_with(&shown),
+        "{shown:#?} is not the start of {chart:#?}"
+    );
+    Ok(())
+}

@@ -383,6 +383,12 @@ fn grpcurl_finds_the_api_by_reflection_and_probes_its_health() -> Result<()> {
     let denied = denied.context("a reader may diagnose")?.to_string();
     ensure!(denied.contains("PermissionDenied"), "{denied}");
     let standby = (owner + 1) % MEMBERS;
+    // The README's call, on a socket.
+    let socket = trio.members[standby].dir().join("admin.sock");
+    let socket = format!("unix://{}", socket.display());
+    let list = "evergate.admin.v1.Admin/ListSas";
+    let sa = run(&[program.trim(), "-plaintext", &socket, list])?;
+    ensure!(sa.contains("peer1.test"), "{sa}");
     for (n, service, status) in [
         (owner, "live", "SERVING"),
         (standby, "ready", "SERVING"),
