@@ -91,7 +91,7 @@ impl Pebble {
     }
 
     /// For each order so far: whether its certificate was issued, and whether it became invalid.
-    /// Both can be true (findings/pebble-invalidates-an-order-after-issuing.sh).
+    /// Both can be true (cluster-tests/findings/pebble-invalidates-an-order-after-issuing.sh).
     pub fn outcomes(&self) -> Result<Vec<(bool, bool)>> {
         let log = fs::read_to_string(self.server.log_path())?;
         let added = log.split("Added order \"").skip(1);

@@ -72,8 +72,8 @@ impl StrongSwan {
         let vici = format!("unix://{}/vici.sock", dir.display());
         std::fs::write(dir.join(CONF), conf(&dir, &vici, esp, connections, charon))?;
         // When it reauthenticates, charon drops the packets that its threads for ESP have yet to
-        // read (findings/strongswan-drops-late-esp-after-a-reauthentication.sh). They must not wait
-        // for a CPU that other drills use.
+        // read (cluster-tests/findings/strongswan-drops-late-esp-after-a-reauthentication.sh). They
+        // must not wait for a CPU that other drills use.
         let reauthenticates = connections.iter().any(|c| c.make_before_break);
         let priority: &[&str] = match reauthenticates {
             true => &["nice", "-n", "-15"],

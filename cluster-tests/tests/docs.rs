@@ -423,7 +423,7 @@ fn comments_of_scripts_and_manifests_are_wrapped() -> Result<()> {
         (".ci", ""),
         ("cluster-tests", ""),
         ("cluster-tests", "toml"),
-        ("findings", "sh"),
+        ("cluster-tests/findings", "sh"),
         ("node", "toml"),
         ("proto", "proto"),
     ] {

@@ -55,7 +55,7 @@ fn is_open(lab: &Lab) -> Result<bool> {
 /// The number of orders that failed because of [`HOLD`], as they can on a busy machine. Each is
 /// rightly followed by another order. Either the hold has outlasted the CA's patience, or a held
 /// validation has found the port closed after a second validation had made the order ready
-/// (findings/pebble-invalidates-an-order-after-issuing.sh).
+/// (cluster-tests/findings/pebble-invalidates-an-order-after-issuing.sh).
 fn failed_by_the_hold(members: &[Member]) -> Result<usize> {
     let logs = members.iter().map(Member::log);
     let all = logs.collect::<Result<String>>()?.to_lowercase();
