@@ -5,7 +5,7 @@ use evergate_dataplane::{Frame, FrameNote, TapSide};
 use std::time::{Duration, SystemTime};
 
 /// Linux "cooked" packets. Raw IP would need no header, but libpcap 1.10.3 reads no file with two
-/// such interfaces (findings/tcpdump-refuses-two-raw-ip-interfaces.sh).
+/// such interfaces (cluster-tests/findings/tcpdump-refuses-two-raw-ip-interfaces.sh).
 const LINKTYPE_LINUX_SLL: u16 = 113;
 /// Length of the header of that link type, in bytes.
 const COOKED_LEN: u32 = 16;

@@ -126,7 +126,8 @@ impl EstablishedContext<'_, '_> {
 
     /// If this request rekeys a Child SA whose predecessor still waits for our Delete, sends the
     /// Delete now, ahead of the response. strongSwan 6.1 otherwise drops the SA in the middle
-    /// without a Delete (`findings/strongswan-drops-a-child-sa-between-two-rekeys.sh`).
+    /// without a Delete
+    /// (`cluster-tests/findings/strongswan-drops-a-child-sa-between-two-rekeys.sh`).
     pub(super) fn delete_predecessor_first(&mut self, request: &[Payload]) {
         let Some(rekey) = find_notify(request, NotifyType::REKEY_SA) else {
             return;
