@@ -153,7 +153,8 @@ fn the_records_are_bounded_and_go_with_their_key() {
 
 #[test]
 fn a_restored_backup_is_on_record_but_is_no_backup_of_the_new_generation() {
-    let former = two();
+    let mut former = two();
+    former.body.format_version = FormatVersion::THIRD;
     let own = BackupRecord {
         file: "restored".into(),
         ..former.backups()[0].clone()
