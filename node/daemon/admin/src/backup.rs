@@ -8,7 +8,7 @@ use evergate_gateway::clock;
 use evergate_member::cluster::MemberContext;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, BackupChunk, ConfirmBackupRequest};
-use evergate_state::{BackupRecord, Command, MAX_NAME, State};
+use evergate_state::{BackupRecord, Command, State};
 use evergate_store::Backup;
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
@@ -102,15 +102,11 @@ pub(crate) fn record_to_proto(record: &BackupRecord) -> admin::BackupRecord {
 }
 
 fn record_from_proto(record: &admin::BackupRecord) -> Result<BackupRecord, AdminError> {
-    let clipped = |text: &str| {
-        let printable = text.chars().filter(|c| !c.is_control());
-        printable.take(MAX_NAME).collect()
-    };
     Ok(BackupRecord {
         key: keys::parse_id("record.key", &record.key)?,
         taken: UnixMillis(record.taken_ms),
-        member: clipped(&record.member),
-        file: clipped(&record.file),
+        member: record.member.clone(),
+        file: record.file.clone(),
         clear_of: record.clear_of_ms.map(UnixMillis),
     })
 }

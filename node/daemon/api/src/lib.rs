@@ -26,8 +26,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the state refuses the command, or no majority answers in time.
 pub async fn commit(node: &MemberHandle, command: Command) -> Result<(), AdminError> {
     // The log would refuse it too, but as a failure that a later attempt may not meet.
-    let gate = |state: &State| state.check_format(std::slice::from_ref(&command));
-    let checked = node.replica.read(gate);
+    let format = node.replica.read(State::format_version);
+    let checked = format.check(std::slice::from_ref(&command));
     checked.map_err(|why| AdminError::Refused(why.to_string()))?;
     let proposed = node.log.propose(command);
     match tokio::time::timeout(COMMIT_TIMEOUT, proposed).await {

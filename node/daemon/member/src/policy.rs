@@ -160,7 +160,7 @@ pub async fn apply(
     if let Some(name) = exposure.and_then(|known| known.revived(&before, &policy)) {
         return Err(ApplyError::Exposed(name.to_owned()));
     }
-    replica.read(|state| state.check_format_of(&policy))?;
+    replica.read(|state| state.format_version().check_policy(&policy))?;
     replica.read(|state| check_sharing(&policy, state))?;
     if terms.dry_run || changes.is_empty() {
         return Ok(Applied { version, changes });

@@ -165,7 +165,7 @@ impl RecoveryContext {
         let seed = NewGeneration {
             generation: following(backup.generation),
             member: node((name.clone(), address(name, self.config.cluster.as_ref())?)),
-            state: backup.state.restored_from(record),
+            state: backup.state.restored_from(&record),
         };
         say(&describe_new(&seed))?;
         let in_file = &self.config.policy.gateways;

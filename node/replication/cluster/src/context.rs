@@ -12,7 +12,7 @@ use evergate_sync::RwLock;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU16, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -33,7 +33,9 @@ pub(crate) struct ReplicaContext {
     pub(crate) piece_times: Histogram,
     /// The highest supported version of the replicated format.
     pub(crate) format_version: FormatVersion,
-    has_latest_format: AtomicBool,
+    /// A copy of the state's format version, so that a proposer never waits for the state's lock,
+    /// which it may be holding itself.
+    format_in_use: AtomicU16,
     /// Set while an offline store is read that needs it.
     pub(crate) migration: Option<Migration>,
     pub(crate) apply: ApplyEntry,
@@ -61,7 +63,7 @@ impl ReplicaContext {
             latencies: Histogram::default(),
             piece_times: Histogram::default(),
             format_version: config.format_version,
-            has_latest_format: AtomicBool::new(false),
+            format_in_use: AtomicU16::new(FormatVersion::default().0),
             migration: None,
             apply: Arc::clone(&config.apply),
             ring: config.keys.clone(),
@@ -98,19 +100,17 @@ impl ReplicaContext {
     /// The format in which to encode commands. Refuses those that the cluster's format lacks,
     /// which members of the previous release could not read.
     pub(crate) fn format_for(&self, commands: &[Command]) -> Result<FormatVersion, ProposeError> {
-        // The format never drops, so a proposer need not wait for the state once it is the latest.
-        if self.has_latest_format.load(Ordering::Relaxed) {
-            return Ok(FormatVersion::LATEST);
-        }
-        let format = self.read(|state| {
-            state
-                .check_format(commands)
-                .map(|()| state.format_version())
-        })?;
-        if format >= FormatVersion::LATEST {
-            self.has_latest_format.store(true, Ordering::Relaxed);
-        }
+        let format = FormatVersion(self.format_in_use.load(Ordering::Acquire));
+        format.check(commands)?;
         Ok(format)
+    }
+
+    /// Updates what is read without the state's lock. The caller has just changed the state, and
+    /// still holds that lock.
+    pub(crate) fn follow_change(&self, state: &State) {
+        self.owners.follow(state);
+        let format = state.format_version();
+        self.format_in_use.store(format.0, Ordering::Release);
     }
 
     /// See [`Replica::follow`].

@@ -12,7 +12,7 @@
 //!
 //! Increment [`FormatVersion::LATEST`] once after a release, and tie every addition to the new
 //! version. The compiler asks for the version of each new command (in `commands`), and of each new
-//! field or value of the policy (in `policy`). [`State::check_format`] is then the only gate: no
+//! field or value of the policy (in `policy`). [`FormatVersion::check`] is then the only gate: no
 //! feature asks for the format itself.
 //! - A command is a new variant at the end of [`Command`], and [`Command::format_version`] returns
 //!   the version that introduced it.
@@ -75,34 +75,35 @@ pub struct NotYet {
     needed: FormatVersion,
 }
 
-impl State {
-    /// Checks that the cluster's format has these commands.
+impl FormatVersion {
+    /// Checks that this format has these commands.
     ///
     /// # Errors
     /// If a command, or a setting in it, is of a later version.
-    pub fn check_format(&self, commands: &[Command]) -> Result<(), NotYet> {
+    pub fn check(self, commands: &[Command]) -> Result<(), NotYet> {
         self.gate(|| commands.iter().filter_map(Command::needs).max())
     }
 
-    /// Checks in advance that the cluster's format has all settings of a policy.
+    /// Checks in advance that this format has all settings of a policy.
     ///
     /// # Errors
     /// If a setting is of a later version.
-    pub fn check_format_of(&self, policy: &Policy) -> Result<(), NotYet> {
+    pub fn check_policy(self, policy: &Policy) -> Result<(), NotYet> {
         self.gate(|| policy.needs())
     }
 
-    fn gate(&self, need: impl FnOnce() -> Need) -> Result<(), NotYet> {
-        let in_use = self.format_version();
-        if in_use >= FormatVersion::LATEST {
+    fn gate(self, need: impl FnOnce() -> Need) -> Result<(), NotYet> {
+        if self >= Self::LATEST {
             return Ok(());
         }
         match need() {
-            Some((needed, what)) if needed > in_use => Err(NotYet { what, needed }),
+            Some((needed, what)) if needed > self => Err(NotYet { what, needed }),
             _ => Ok(()),
         }
     }
+}
 
+impl State {
     /// The format version in which the state is written.
     pub fn format_version(&self) -> FormatVersion {
         self.body.format_version

@@ -4,7 +4,7 @@
 use crate::{
     command::{Outcome, Refusal},
     keys::{KeyId, MemberKeys},
-    limits::{MAX_BACKUPS_PER_KEY, MAX_KEYS},
+    limits::{MAX_BACKUPS_PER_KEY, MAX_KEYS, MAX_NAME},
     state::State,
 };
 use evergate_model::UnixMillis;
@@ -18,7 +18,7 @@ pub struct BackupRecord {
     pub key: KeyId,
     /// The calendar time at which the backup was taken.
     pub taken: UnixMillis,
-    /// The member that took the backup.
+    /// The member that took the backup, or that restored it.
     pub member: String,
     /// The file, as the caller named it; empty if that is not known.
     pub file: String,
@@ -45,6 +45,26 @@ impl KeyUses {
             rotating_from: None,
             ..self.clone()
         }
+    }
+
+    /// Puts a backup on record, within the limits on the number of records and on their texts.
+    fn list(&mut self, backup: &BackupRecord) {
+        let same_key = |known: &BackupRecord| known.key == backup.key;
+        if self.backups.iter().filter(|known| same_key(known)).count() >= MAX_BACKUPS_PER_KEY
+            && let Some(oldest) = self.backups.iter().position(same_key)
+        {
+            self.backups.remove(oldest);
+            *self.unlisted.entry(backup.key).or_default() += 1;
+        }
+        let clipped = |text: &str| {
+            let printable = text.chars().filter(|c| !c.is_control());
+            printable.take(MAX_NAME).collect()
+        };
+        self.backups.push(BackupRecord {
+            member: clipped(&backup.member),
+            file: clipped(&backup.file),
+            ..*backup
+        });
     }
 }
 
@@ -74,8 +94,8 @@ impl State {
 
     /// Puts on record the backup that this state was read from, which cannot have its own record.
     #[must_use]
-    pub fn restored_from(mut self, backup: BackupRecord) -> Self {
-        self.body.key_uses.backups.push(backup);
+    pub fn restored_from(mut self, backup: &BackupRecord) -> Self {
+        self.body.key_uses.list(backup);
         self
     }
 
@@ -183,14 +203,7 @@ impl State {
         }
         uses.backups.retain(|known| held.contains(&known.key));
         uses.unlisted.retain(|known, _| held.contains(known));
-        let same_key = |known: &BackupRecord| known.key == key;
-        if uses.backups.iter().filter(|known| same_key(known)).count() >= MAX_BACKUPS_PER_KEY
-            && let Some(oldest) = uses.backups.iter().position(same_key)
-        {
-            uses.backups.remove(oldest);
-            *uses.unlisted.entry(key).or_default() += 1;
-        }
-        uses.backups.push(backup.clone());
+        uses.list(backup);
         self.note_backup(backup.taken)
     }
 }

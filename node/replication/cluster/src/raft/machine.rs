@@ -336,7 +336,7 @@ impl StateMachine {
             let mut there = self.shared.state.write();
             state.replace(&there);
             *there = state;
-            self.shared.owners.follow(&there);
+            self.shared.follow_change(&there);
         }
         self.shared.ring.agree(self.shared.read(State::sealing_key));
         self.own.window.history.retain(|_| false);
@@ -430,7 +430,7 @@ impl StateMachine {
             let before = (state.format_version(), state.sealing_key());
             let term = at.leader_id.term;
             let outcomes = (self.shared.apply)(&mut state, &entry, Some(term));
-            self.shared.owners.follow(&state);
+            self.shared.follow_change(&state);
             (outcomes, before)
         });
         self.follow_format(before)?;

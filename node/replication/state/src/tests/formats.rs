@@ -363,13 +363,13 @@ fn the_gate_refuses_only_what_the_previous_release_lacks() {
     assert!(
         previous
             .iter()
-            .all(|entry| state.check_format(&entry.commands).is_ok())
+            .all(|entry| state.format_version().check(&entry.commands).is_ok())
     );
     let later = [Command::BeginKeyRotation];
-    let said = state.check_format(&later).unwrap_err().to_string();
+    let said = state.format_version().check(&later).unwrap_err().to_string();
     assert!(said.starts_with("this needs version 3"), "{said}");
     state.body.format_version = FormatVersion::THIRD;
-    assert_eq!(state.check_format(&later), Ok(()));
+    assert_eq!(state.format_version().check(&later), Ok(()));
 }
 
 fn after(entries: &[Entry]) -> State {

@@ -159,7 +159,22 @@ fn a_restored_backup_is_on_record_but_is_no_backup_of_the_new_generation() {
         file: "restored".into(),
         ..former.backups()[0].clone()
     };
-    let state = restored(&former.next_generation().restored_from(own.clone()));
+    let state = restored(&former.next_generation().restored_from(&own));
     assert_eq!(state.backups(), [former.backups()[0].clone(), own]);
     assert_eq!(state.newest_backup(), None);
+}
+
+#[test]
+fn restores_keep_the_records_within_their_limits() {
+    let mut state = two();
+    let own = BackupRecord {
+        file: "\x1b/".repeat(2 * crate::MAX_NAME),
+        ..state.backups()[0].clone()
+    };
+    for _ in 0..crate::limits::MAX_BACKUPS_PER_KEY {
+        state = state.restored_from(&own);
+    }
+    assert_eq!(state.backups().len(), crate::limits::MAX_BACKUPS_PER_KEY);
+    assert_eq!(state.unlisted_backups(own.key), 1);
+    assert_eq!(state.backups()[0].file, "/".repeat(crate::MAX_NAME));
 }

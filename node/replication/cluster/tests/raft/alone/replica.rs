@@ -4,7 +4,7 @@ use evergate_cluster::{
     raft::testing::{TypeConfig, WIDTH},
 };
 use evergate_model::SaId;
-use evergate_state::{Counters, FormatVersion, Refusal, Topic};
+use evergate_state::{Counters, Refusal, Topic};
 use futures::FutureExt as _;
 use openraft::{EntryPayload, alias::EntryOf};
 
@@ -61,16 +61,6 @@ async fn a_crash_keeps_what_was_answered() {
 async fn many_proposals_share_an_append() {
     let disk = Disk::new();
     let replica = on_disk(&disk).await;
-    // In an earlier format a proposal reads the state, and would deadlock inside the read below.
-    let version = FormatVersion::LATEST;
-    let announce = Command::AnnounceFormatVersion {
-        member: "a".into(),
-        incarnation: 1,
-        version,
-    };
-    let raise = vec![register(), announce, Command::RaiseFormatVersion(version)];
-    replica.propose(raise).await.unwrap();
-    assert_eq!(replica.read(|s| s.format_version()), version);
     taken(&replica).await;
     let before = disk.appends();
     let mut all: Vec<_> = (0..50)
