@@ -73,8 +73,6 @@ pub struct Class {
     pub has_key_log: bool,
     /// A fault that it must find.
     pub plant: Option<Plant>,
-    /// The cells of `docs/reference/interop.md` that say "yes" if it passes.
-    pub cells: Vec<String>,
 }
 
 impl Class {

@@ -58,7 +58,6 @@ pub mod portal;
 pub mod process;
 pub mod prometheus;
 pub mod raw;
-pub mod record;
 pub mod remote;
 pub mod resisting;
 pub mod sa;

@@ -2,27 +2,35 @@
 
 use crate::sa::plant::Plant;
 use std::{
-    fs,
+    fs::{self, File},
+    io::Read,
     panic::catch_unwind,
     path::{Path, PathBuf},
 };
 
-/// The files of a target's corpus, in the order of their names.
-fn inputs(target: &str) -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
-    let entries = fs::read_dir(directory.join(target)).unwrap();
-    let mut files = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
-    assert!(!files.is_empty(), "{target} has no corpus");
-    files.sort();
-    files
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
+}
+
+/// The inputs in a target's archive, each with its name.
+fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    let file = File::open(directory().join(target).with_extension("tar")).unwrap();
+    let mut inputs = Vec::new();
+    for entry in tar::Archive::new(file).entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let mut input = Vec::new();
+        entry.read_to_end(&mut input).unwrap();
+        inputs.push((entry.path().unwrap().into_owned(), input));
+    }
+    assert!(!inputs.is_empty(), "{target} has no corpus");
+    inputs
 }
 
 macro_rules! replays {
     ($($target:ident)*) => {
         $(#[test]
         fn $target() {
-            for file in inputs(stringify!($target)) {
-                let input = fs::read(&file).unwrap();
+            for (file, input) in inputs(stringify!($target)) {
                 let played = catch_unwind(|| crate::$target(&input));
                 assert!(played.is_ok(), "a finding: {}", file.display());
             }
@@ -30,8 +38,10 @@ macro_rules! replays {
 
         #[test]
         fn every_corpus_is_replayed() {
-            let names = inputs("").into_iter().map(|d| d.file_name().unwrap().to_owned());
-            assert_eq!(Vec::from_iter(names), [$(stringify!($target)),*]);
+            let archives = fs::read_dir(directory()).unwrap();
+            let mut names = Vec::from_iter(archives.map(|entry| entry.unwrap().file_name()));
+            names.sort();
+            assert_eq!(names, [$(concat!(stringify!($target), ".tar")),*]);
         }
     };
 }
@@ -44,9 +54,8 @@ replays! {
 /// Fails unless an input of the target `sa` shows a planted bug, by this finding.
 fn finds(plant: Plant, finding: &str) {
     plant.plant();
-    let shows = |file: &PathBuf| {
-        let input = fs::read(file).unwrap();
-        let Err(panic) = catch_unwind(|| crate::sa(&input)) else {
+    let shows = |(_, input): &(PathBuf, Vec<u8>)| {
+        let Err(panic) = catch_unwind(|| crate::sa(input)) else {
             return false;
         };
         let text = panic.downcast_ref::<String>().map(String::as_str);

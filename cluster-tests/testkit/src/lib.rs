@@ -4,6 +4,7 @@
 //! This crate does not depend on the gateway, so changing the gateway does not rebuild the drills.
 
 pub mod frozen;
+pub mod generated;
 pub mod invariant;
 pub mod usage;
 pub mod verdict;

@@ -2,6 +2,7 @@
 
 mod clients;
 mod compromise;
+mod demo;
 mod lemonldap;
 mod signatures;
 mod upgrade;

@@ -1,7 +1,7 @@
 //! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each run as one test per
 //! initiator.
 //!
-//! `docs/reference/interop.md` is written from the record of `cluster-tests/run everything`.
+//! `docs/reference/interop.md` is generated from that table.
 
 mod algorithms;
 mod authentication;
@@ -60,19 +60,18 @@ impl Topic {
                 let scenario = scenario.clone();
                 drills.push(Drill {
                     name: format!("interop::{}::{}", scenario.name, case.name()),
-                    class: class(&[scenario.name], case, case == in_ci(&cases, row)),
+                    class: class(case == in_ci(&cases, row)),
                     run: Box::new(move || play::play(&scenario, case)),
                 });
             }
         }
         for (row, series) in self.series.iter().enumerate() {
             let cases = Vec::from_iter(series.cases());
-            let rows = Vec::from_iter(series.rows.iter().map(|(name, ..)| *name));
             for &case in &cases {
                 let series = series.clone();
                 drills.push(Drill {
                     name: format!("interop::{}::{}", series.name, case.name()),
-                    class: class(&rows, case, case == in_ci(&cases, row)).long(),
+                    class: class(case == in_ci(&cases, row)).long(),
                     run: Box::new(move || series.play(case)),
                 });
             }
@@ -86,12 +85,8 @@ fn in_ci(cases: &[Case], row: usize) -> Case {
     cases[row % cases.len()]
 }
 
-/// The class of the drill that fills a column in these rows.
-fn class(rows: &[&str], case: Case, is_in_ci: bool) -> Class {
-    let class = Class {
-        cells: rows.iter().map(|row| page::cell(row, case)).collect(),
-        ..Class::default().key_log()
-    };
+fn class(is_in_ci: bool) -> Class {
+    let class = Class::default().key_log();
     if is_in_ci { class } else { class.everything() }
 }
 
@@ -102,7 +97,7 @@ fn main() -> ExitCode {
     drills.push(Drill {
         name: "interop::the_page".to_owned(),
         class: Class::default().quick(),
-        run: Box::new(move || page::follows_the_record(&lines)),
+        run: Box::new(move || page::lists(&lines)),
     });
     suite::main(drills)
 }

@@ -1,10 +1,9 @@
 //! `docs/reference/interop.md`.
 
 use crate::scenario::Case;
-use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
-use evergate_cluster_tests::record::{self, Pass};
-use std::{fmt::Write, fs, path::Path};
+use evergate_testkit::generated::keep_current;
+use std::fmt::Write;
 
 /// A line of a table.
 pub(crate) struct Line {
@@ -16,52 +15,30 @@ pub(crate) struct Line {
     pub(crate) without: Vec<(Case, &'static str)>,
 }
 
-/// The name by which the record knows a cell.
-pub(crate) fn cell(row: &str, case: Case) -> String {
-    format!("{row} {}", case.name())
-}
-
-/// Checks that the page says what the record says. With `EVERGATE_REWRITE`, writes the page.
-pub(crate) fn follows_the_record(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
-    let pass = record::read()?.remove("interop").unwrap_or_default();
-    let page = page(table, &pass);
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/interop.md");
-    if std::env::var_os("EVERGATE_REWRITE").is_some() {
-        return fs::write(&path, page).with_context(|| path.display().to_string());
-    }
-    ensure!(
-        fs::read_to_string(&path).unwrap_or_default() == page,
-        "docs/reference/interop.md is outdated: `cluster-tests/run everything interop` writes it"
-    );
-    Ok(())
+/// Checks that the page lists these tests. With `EVERGATE_REWRITE`, writes the page.
+pub(crate) fn lists(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
+    keep_current("docs/reference/interop.md", &page(table))
 }
 
 /// The text above the tables.
 const HEAD: &str = "\
 # Interoperability
 
-A cell says *yes* if it has passed with real processes in network namespaces. The tunnel comes up,
-carries numbered datagrams of both IP versions both ways, the other side rekeys the Child SA and the
-initiator the IKE SA, datagrams again, and the responder ends it. No datagram is lost, no IV is used
-twice, and Wireshark finds nothing wrong with any message (of hybrid key exchanges, with what is not
-encrypted).
+Each *yes* is a test with real processes in network namespaces. The tunnel comes up and carries
+numbered datagrams of both IP versions both ways. The other side rekeys the Child SA and the
+initiator the IKE SA, datagrams pass again, and the responder ends the tunnel. No datagram may be
+lost and no IV used twice, and Wireshark must find nothing wrong with any message (of hybrid key
+exchanges, with what is not encrypted).
 
 *5.9* is strongSwan of Debian 12 (ESP in UDP from user space), *6.1* that of Debian forky (plain
 ESP). *starts* means that strongSwan is the initiator, *answers* that Evergate is.
 
-CI runs one cell of each row. `cluster-tests/run everything interop` runs all, and writes this page
-from its [record](../../cluster-tests/everything.json).
+This page is generated from the list of those tests. CI runs one cell of each row, and
+`cluster-tests/run everything interop` runs all.
 ";
 
-fn page(table: &[(&'static str, Vec<Line>)], pass: &Pass) -> String {
+fn page(table: &[(&'static str, Vec<Line>)]) -> String {
     let mut out = HEAD.to_owned();
-    if let Some(commit) = pass.commit.get(..8) {
-        let _ = writeln!(
-            out,
-            "That was last done on {}, with commit {commit}.",
-            pass.date
-        );
-    }
     let mut notes: Vec<&str> = Vec::new();
     for (topic, lines) in table {
         let _ = write!(
@@ -73,8 +50,7 @@ fn page(table: &[(&'static str, Vec<Line>)], pass: &Pass) -> String {
                 Case::ALL.map(
                     |case| match line.without.iter().find(|(other, _)| *other == case) {
                         Some((_, why)) => format!("[{}]", note(&mut notes, why)),
-                        None if pass.cells.contains(&cell(line.name, case)) => "yes".to_owned(),
-                        None => "not run".to_owned(),
+                        None => "yes".to_owned(),
                     },
                 );
             let _ = writeln!(

@@ -17,6 +17,7 @@ mod install;
 mod kubernetes;
 mod load;
 mod measure;
+mod progress;
 mod project;
 mod release;
 mod runner;

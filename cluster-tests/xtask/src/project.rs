@@ -127,11 +127,6 @@ pub(crate) fn is_unchanged_since(commit: &str, paths: &[impl AsRef<OsStr>]) -> R
     Ok(is_same && stdout_of(others.args(paths))?.is_empty())
 }
 
-/// The present day in UTC, as in `2026-12-30`.
-pub(crate) fn today() -> Result<String> {
-    stdout_of(command("date").args(["--utc", "+%F"]))
-}
-
 /// Writes the files of a commit to a new directory, and downloads its libraries. The files get the
 /// present time, so that cargo takes nothing that it has built before for theirs.
 pub(crate) fn unpack(commit: &str, tree: &Path) -> Result<()> {

@@ -1,20 +1,17 @@
 //! The build and start of the fuzz targets in `cluster-tests/fuzz`, on stable Rust.
 
-pub(crate) mod record;
+mod corpus;
 mod targets;
 
 use crate::coverage::{self, Counts};
-use crate::project::{
-    ALL_PACKAGES, absolute, cargo, command, exec, head, is_unchanged_since, run, script, target,
-    today, top,
-};
+use crate::progress::Progress;
+use crate::project::{ALL_PACKAGES, absolute, cargo, command, exec, run, script, target, top};
 use anyhow::{Context, Result, bail, ensure};
 use nix::{
     sys::signal::{Signal, kill},
     time::clock_getcpuclockid,
     unistd::Pid,
 };
-use record::{Figures, Run};
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
@@ -32,20 +29,30 @@ const SEEDS: &str = "seeds";
 /// The program that runs inputs without libFuzzer.
 const REPLAY: &str = "replay";
 
+/// What the targets are built from. Other changes, as to the manual or the corpus, outdate no run.
+const SOURCES: &[&str] = &[
+    "Cargo.toml",
+    "Cargo.lock",
+    "node",
+    "proto",
+    "cluster-tests/testkit",
+    "cluster-tests/fuzz",
+    ":!cluster-tests/fuzz/corpus",
+];
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// CPU time for each target, in which it gets its corpus and then new random inputs
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Write each run to cluster-tests/fuzzing.json, and leave out the targets that have had the
-    /// time with the present sources
+    /// Leave out the targets that have passed such a run with the present sources
     #[arg(long, conflicts_with = "inputs")]
-    record: bool,
+    resume: bool,
     /// Add the inputs that were found to the corpus, and keep the fewest with the same coverage
-    #[arg(long, conflicts_with_all = ["seconds", "record", "inputs"])]
+    #[arg(long, conflicts_with_all = ["seconds", "resume", "inputs"])]
     minimise: bool,
     /// Print the lines that the corpus and the inputs that were found reach in each target's code
-    #[arg(long, conflicts_with_all = ["seconds", "record", "minimise", "inputs"])]
+    #[arg(long, conflicts_with_all = ["seconds", "resume", "minimise", "inputs"])]
     coverage: bool,
     /// The fuzz target [default: all]
     #[arg(value_parser = targets::names())]
@@ -60,15 +67,15 @@ impl Args {
         let chosen = self.target.as_deref();
         let chosen = chosen.map_or(targets::names().to_vec(), |name| vec![name]);
         for name in &chosen {
-            for directory in [corpus(name), artifacts(name), found(name)] {
+            for directory in [artifacts(name), found(name)] {
                 fs::create_dir_all(directory)?;
             }
         }
         if self.coverage {
             return print_coverage(&chosen);
         }
-        if self.record {
-            return fuzz_and_record(&chosen, self.seconds);
+        if self.resume {
+            return resume(&chosen, self.seconds);
         }
         build(&chosen)?;
         if !self.inputs.is_empty() {
@@ -76,20 +83,17 @@ impl Args {
         }
         chosen.into_iter().try_for_each(|name| match self.minimise {
             true => minimise(name),
-            false => fuzz(name, self.seconds).map(drop),
+            false => fuzz(name, self.seconds),
         })
     }
 }
 
-fn fuzz_and_record(names: &[&str], seconds: u64) -> Result<()> {
-    let commit = head()?;
-    ensure!(
-        is_unchanged_since(&commit, &record::SOURCES)?,
-        "the record names a commit, so commit the changes to the sources first"
-    );
+fn resume(names: &[&str], seconds: u64) -> Result<()> {
+    let progress = Progress::of(SOURCES)?;
+    let step = |name| format!("{seconds} s of the fuzz target {name}");
     let mut due = Vec::new();
     for &name in names {
-        match record::has(name, seconds)? {
+        match progress.has_passed(&step(name))? {
             true => println!("{name} has had {seconds} s with these sources"),
             false => due.push(name),
         }
@@ -98,13 +102,8 @@ fn fuzz_and_record(names: &[&str], seconds: u64) -> Result<()> {
         build(&due)?;
     }
     for name in due {
-        let figures = fuzz(name, seconds)?;
-        let run = Run {
-            commit: commit.clone(),
-            date: today()?,
-            figures,
-        };
-        record::update(name, run)?;
+        fuzz(name, seconds)?;
+        progress.note_pass(&step(name))?;
     }
     Ok(())
 }
@@ -115,11 +114,6 @@ fn source(path: &str) -> PathBuf {
 
 fn work(path: &str) -> PathBuf {
     target("fuzz/work").join(path)
-}
-
-/// The committed inputs of a target.
-fn corpus(name: &str) -> PathBuf {
-    source("corpus").join(name)
 }
 
 /// The inputs with new coverage that are not committed.
@@ -209,7 +203,7 @@ fn files_in(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn fuzz(name: &str, seconds: u64) -> Result<Figures> {
+fn fuzz(name: &str, seconds: u64) -> Result<()> {
     let mut fuzzer = fuzzer(name);
     fuzzer.args(["-max_len=16384", "-print_final_stats=1"]);
     let dictionary = source("dictionaries").join(name);
@@ -224,8 +218,9 @@ fn fuzz(name: &str, seconds: u64) -> Result<Figures> {
     let artifacts = artifacts(name);
     fuzzer.arg(format!("-artifact_prefix={}/", artifacts.display()));
     // New inputs are written to the first directory.
-    fuzzer.args([found(name), corpus(name)]);
-    let known = files_in(&found(name))?.len() + files_in(&corpus(name))?.len();
+    let corpus = corpus::unpacked(name)?;
+    fuzzer.args([&found(name), &corpus]);
+    let known = files_in(&found(name))?.len() + files_in(&corpus)?.len();
     let log = work(&format!("{name}.log"));
     let mut fuzzer = start(&mut fuzzer, &log)?;
     let cpu_seconds = stop_after(&mut fuzzer, seconds)?;
@@ -249,12 +244,7 @@ fn fuzz(name: &str, seconds: u64) -> Result<Figures> {
     let seed = last_value("INFO: Seed:")?;
     let edges = last_value(" cov: ")?;
     println!("{name}: {inputs} inputs without a finding, {edges} edges, seed {seed}");
-    Ok(Figures {
-        cpu_seconds,
-        seed,
-        inputs,
-        edges,
-    })
+    Ok(())
 }
 
 /// Runs the inputs of each target in a build that counts lines.
@@ -265,7 +255,9 @@ fn print_coverage(names: &[&str]) -> Result<()> {
     for name in names {
         let counts = counts()?;
         let mut replay = command(&program[0]);
-        replay.arg(name).args([corpus(name), found(name)]);
+        replay
+            .arg(name)
+            .args([corpus::unpacked(name)?, found(name)]);
         run(counts.count(replay.current_dir(source(""))))?;
         let rows = coverage::summed(&counts.summary(&program)?, |file| {
             let mut code = targets::code_of(name).iter();
@@ -286,7 +278,7 @@ fn write_seeds(name: &str, log: &Path) -> Result<PathBuf> {
     let root = source("trust/root.der");
     let old_root = fs::read(&root)?;
     let (has_passed, _) = finish(start(fuzzer(SEEDS).arg("-runs=0"), log)?, log)?;
-    if name != "certificates" || !files_in(&corpus(name))?.is_empty() {
+    if name != "certificates" || !files_in(&corpus::unpacked(name)?)?.is_empty() {
         fs::write(root, old_root)?;
     }
     ensure!(has_passed, "no seeds were written: see {}", log.display());
@@ -295,12 +287,6 @@ fn write_seeds(name: &str, log: &Path) -> Result<PathBuf> {
     // It has no seeds for a target whose first inputs were made by hand.
     fs::create_dir_all(&seeds)?;
     Ok(seeds)
-}
-
-/// Whether libFuzzer has named an input, which it does by the SHA-1 digest.
-fn is_named_by_fuzzer(input: &Path) -> bool {
-    let name = input.file_name().unwrap_or_default().as_encoded_bytes();
-    name.len() == 40 && name.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// Replaces the corpus by the fewest inputs with the same coverage.
@@ -312,7 +298,7 @@ fn minimise(name: &str) -> Result<()> {
     fuzzer
         .args(["-max_len=2048", "-use_counters=0", "-set_cover_merge=1"])
         .arg(minimal.path())
-        .args([corpus(name), found(name), seeds]);
+        .args([corpus::unpacked(name)?, found(name), seeds]);
     let (has_passed, output) = finish(start(&mut fuzzer, &log)?, &log)?;
     ensure!(
         has_passed,
@@ -320,40 +306,12 @@ fn minimise(name: &str) -> Result<()> {
         log.display()
     );
     println!("{name}: {}", output.lines().last().unwrap_or_default());
-    replace_inputs(&corpus(name), minimal.path())
-}
-
-/// Replaces the inputs of a corpus by those in `minimal`. Inputs that a person has named stay:
-/// those that were made by hand, and those that once showed a bug (`found-…`).
-fn replace_inputs(corpus: &Path, minimal: &Path) -> Result<()> {
-    for file in files_in(corpus)? {
-        if is_named_by_fuzzer(&file) {
-            fs::remove_file(file)?;
-        }
-    }
-    for file in files_in(minimal)? {
-        fs::copy(&file, corpus.join(file.strip_prefix(minimal)?))?;
-    }
-    Ok(())
+    corpus::replace(name, minimal.path())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn minimising_keeps_the_inputs_that_a_person_has_named() -> Result<()> {
-        let (corpus, minimal) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let (redundant, new) = ("a".repeat(40), "b".repeat(40));
-        for name in [&redundant, "found-overflow", "offer"] {
-            fs::write(corpus.path().join(name), name)?;
-        }
-        fs::write(minimal.path().join(&new), &new)?;
-        replace_inputs(corpus.path(), minimal.path())?;
-        let expected = [&new, "found-overflow", "offer"].map(|name| corpus.path().join(name));
-        assert_eq!(files_in(corpus.path())?, expected);
-        Ok(())
-    }
 
     #[test]
     fn only_cpu_time_counts() -> Result<()> {

@@ -80,7 +80,7 @@ mod tests {
     fn each_corpus_has_a_target_whose_code_exists() {
         let corpora = fs::read_dir(source("corpus")).unwrap();
         let corpora = corpora.map(|entry| entry.unwrap().file_name());
-        let listed = BTreeSet::from(names().map(Into::into));
+        let listed = BTreeSet::from(names().map(|name| format!("{name}.tar").into()));
         assert_eq!(BTreeSet::from_iter(corpora), listed);
         for path in names().into_iter().flat_map(code_of) {
             assert!(top().join("node").join(path).exists(), "{path}");

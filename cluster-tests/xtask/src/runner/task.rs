@@ -41,6 +41,8 @@ pub(crate) enum Part {
     Upgrade,
     /// The chart in a real Kubernetes cluster.
     Kubernetes,
+    /// The installations of the README, outside the checkout.
+    Install,
 }
 
 impl fmt::Display for Part {
@@ -68,6 +70,12 @@ impl Lane {
             Self::Patient | Self::Idle => 5,
             Self::Background => 19,
         }
+    }
+
+    /// The time after which a task is considered hung.
+    fn limit(self) -> Duration {
+        let minutes = if self == Self::Units { 15 } else { 180 };
+        secs(60 * minutes) * patience()
     }
 }
 
@@ -116,9 +124,6 @@ pub(crate) struct Played {
 
 /// The kernel's unit for process times, on every architecture we know of.
 const TICK: Duration = millis(10);
-
-/// Time after which a task is considered hung.
-const LIMIT: Duration = secs(2 * 3600);
 
 impl Task {
     /// Creates a task with no repetition and no extra environment.
@@ -187,13 +192,14 @@ impl Task {
             .arg(self.niceness.to_string())
             .args(&self.command)
             .current_dir(&self.directory)
+            .env(evergate_netns::LEAVE_NOTHING_OUT, "1")
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)
             .process_group(0)
             .spawn()?;
-        let end = Instant::now() + LIMIT * patience();
+        let end = Instant::now() + self.lane.limit();
         while Instant::now() < end {
             if has_ended(&child)? {
                 let cpu = cpu_time(&child)?;
@@ -227,7 +233,7 @@ impl Task {
             (None, Some(status)) => {
                 Outcome::Failed(why(&said).unwrap_or_else(|| status.to_string()))
             }
-            (None, None) => Outcome::Failed(format!("it took longer than {LIMIT:?}")),
+            (None, None) => Outcome::Failed(format!("it took longer than {:?}", self.lane.limit())),
         }
     }
 }

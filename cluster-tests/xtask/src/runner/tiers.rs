@@ -12,6 +12,9 @@ use evergate_cluster_tests::invariant::Invariant;
 /// The beginning of the names of the drills that need the programs of earlier releases.
 const UPGRADES: &str = "installed::upgrade::";
 
+/// The beginning of the name of the drill that runs the demo from the package.
+const INSTALLED_DEMO: &str = "installed::demo::";
+
 /// The name that selects the doctests.
 const DOCTESTS: &str = "doctests";
 
@@ -77,6 +80,7 @@ fn drill(suite: &Suite, name: &str, class: Class) -> Task {
     let part = match class.kernel {
         Kernel::Host if suite.is("interop") => Part::Interop,
         Kernel::Host if name.starts_with(UPGRADES) => Part::Upgrade,
+        Kernel::Host if name.starts_with(INSTALLED_DEMO) => Part::Install,
         Kernel::Host => Part::Drills,
         Kernel::Guest | Kernel::NewerGuest => Part::Guest,
     };
@@ -134,6 +138,7 @@ fn of_ci() -> Vec<Task> {
 fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
     let fresh = u32::from_str_radix(&head()?[..8], 16)?;
     let guest = script_path("guest").display().to_string();
+    let install = script_path("cargo-install").display().to_string();
     let binaries = crate::project::target("release").display().to_string();
     Ok(vec![
         doctests(),
@@ -147,6 +152,7 @@ fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
         of_xtask(Part::Fuzzing, "all targets", &["fuzz"]),
         alone(Part::Upgrade, &["upgrade-from", PREVIOUS]),
         alone(Part::Kubernetes, &["kubernetes", "--binaries", &binaries]),
+        check(Part::Install, "cargo install", &[&install]),
     ])
 }
 
