@@ -1,6 +1,7 @@
 //! `evergate demo` as a user runs it. It needs root, or a kernel that allows user namespaces.
 #![allow(clippy::unwrap_used)]
 
+use evergate_netns::{Need, is_left_out};
 use evergate_testkit::invariant::Invariant;
 use nix::{
     sys::signal::{Signal, kill},
@@ -119,6 +120,9 @@ fn assert_held(output: &Output, report: &Value) {
 
 #[test]
 fn another_member_goes_on_with_the_tunnels_of_a_killed_one() {
+    if is_left_out(&[Need::Namespaces]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let (output, report) = Demo::start(&keep, 3, 2).finish();
@@ -140,6 +144,9 @@ fn another_member_goes_on_with_the_tunnels_of_a_killed_one() {
 
 #[test]
 fn a_killed_member_that_is_alone_goes_on_with_its_tunnels() {
+    if is_left_out(&[Need::Namespaces]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let (output, report) = Demo::start(&keep, 1, 2).finish();
@@ -222,6 +229,9 @@ fn the_button_of_the_console_causes_a_takeover() {
         }
     }
 
+    if is_left_out(&[Need::Namespaces]) {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let mut process = Command::new(env!("CARGO_BIN_EXE_evergate"))
@@ -275,6 +285,9 @@ fn the_button_of_the_console_causes_a_takeover() {
 /// A gap above the limit fails the demo.
 #[test]
 fn a_gap_that_is_too_long_fails_the_demo() {
+    if is_left_out(&[Need::Namespaces]) {
+        return;
+    }
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))
         .args(["demo", "--json", "--members", "1", "--kills", "1"])
         .args(["--max-gap", "1"])
@@ -307,6 +320,9 @@ fn ivs_that_are_used_again_are_found() {
 
 #[test]
 fn an_interrupted_demo_leaves_nothing_behind() {
+    if is_left_out(&[Need::Namespaces]) {
+        return;
+    }
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGKILL] {
         let dir = tempfile::tempdir().unwrap();
         let keep = dir.path().join("demo");

@@ -16,6 +16,7 @@ mod trace;
 mod workloads;
 
 use child::Job;
+use evergate_netns::{Need, is_left_out};
 use history::History;
 use image::{Files, Image};
 use progress::Progress;
@@ -41,6 +42,9 @@ fn many_power_cuts_lose_nothing() {
 
 /// Tries an image of each workload for each seed.
 fn cut_all(seeds: Range<u64>) {
+    if is_left_out(&[Need::Program("strace")]) {
+        return;
+    }
     let seeds = env::var(SEED).map_or(seeds, |seed| {
         let seed = seed.parse().unwrap();
         seed..seed + 1
