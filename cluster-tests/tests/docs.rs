@@ -5,6 +5,8 @@
 mod book;
 #[path = "docs/comparison.rs"]
 mod comparison;
+#[path = "docs/helm_values.rs"]
+mod helm_values;
 #[path = "docs/recipes.rs"]
 mod recipes;
 
@@ -430,7 +432,7 @@ fn comments_of_scripts_and_manifests_are_wrapped() -> Result<()> {
         paths.extend(files(directory, extension)?);
     }
     let mut complaints = Vec::new();
-    let is_fuzz_input = |path: &str| path.contains("/corpus/") || path.contains("/artifacts/");
+    let is_fuzz_input = |path: &str| path.contains("/artifacts/");
     for path in paths.iter().filter(|path| !is_fuzz_input(path)) {
         for (number, line) in (1..).zip(read(path)?.lines()) {
             let is_comment = ["# ", "// "].map(|mark| line.trim_start().starts_with(mark));

@@ -8,6 +8,8 @@ mod manual;
 mod pki;
 mod pki_user;
 mod portal;
+#[cfg(test)]
+mod reference;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use evergate_ctl as ctl;

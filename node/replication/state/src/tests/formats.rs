@@ -366,7 +366,11 @@ fn the_gate_refuses_only_what_the_previous_release_lacks() {
             .all(|entry| state.format_version().check(&entry.commands).is_ok())
     );
     let later = [Command::BeginKeyRotation];
-    let said = state.format_version().check(&later).unwrap_err().to_string();
+    let said = state
+        .format_version()
+        .check(&later)
+        .unwrap_err()
+        .to_string();
     assert!(said.starts_with("this needs version 3"), "{said}");
     state.body.format_version = FormatVersion::THIRD;
     assert_eq!(state.format_version().check(&later), Ok(()));
