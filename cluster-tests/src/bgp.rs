@@ -132,17 +132,17 @@ pub fn cluster(pace: Pace, program: Option<&str>) -> Result<Trio> {
 
 /// Makes a connection, from the peer's view, that of the tunnel `aws1`.
 pub fn use_interface(c: &mut Connection) {
-    c.local_ts = vec!["169.254.1.1/32".into(), "10.7.0.0/16".into()];
-    c.remote_ts = vec!["169.254.1.2/32".into(), "10.10.2.0/24".into()];
+    c.local_ts = vec!["169.254.10.1/32".into(), "10.7.0.0/16".into()];
+    c.remote_ts = vec!["169.254.10.2/32".into(), "10.10.2.0/24".into()];
     c.actions += "\ninterface = \"aws1\"";
-    c.tables = "[interfaces.aws1]\naddresses = [\"169.254.1.2/30\"]\n".into();
+    c.tables = "[interfaces.aws1]\naddresses = [\"169.254.10.2/30\"]\n".into();
 }
 
 /// Gives `peer1` the addresses of the far router.
 pub fn prepare_far_router(lab: &Lab) -> Result<()> {
     for line in [
         format!("addr add {FAR} dev lo").as_str(),
-        "addr add 169.254.1.1/30 dev ipsec0",
+        "addr add 169.254.10.1/30 dev ipsec0",
         // The route that strongSwan makes for its selector would hide the loss of the daemon's.
         "rule add pref 10 to 10.10.2.0/24 lookup main suppress_prefixlength 0",
         "rule add pref 11 to 10.10.2.0/24 blackhole",
@@ -156,7 +156,7 @@ pub fn prepare_far_router(lab: &Lab) -> Result<()> {
 pub fn has_session(lab: &Lab, n: usize) -> Result<()> {
     let member = host(n);
     until(AT_LAST, "routes are exchanged", || {
-        let sockets = ["ss", "-Htn", "state", "established", "dst", "169.254.1.1"];
+        let sockets = ["ss", "-Htn", "state", "established", "dst", "169.254.10.1"];
         ensure!(!lab.exec(&member, &sockets)?.is_empty(), "no session");
         for (on, network) in [(member.as_str(), "10.7.0.0/16"), ("peer1", "10.10.2.0/24")] {
             let routes = lab.exec(on, &["ip", "-N", "route", "show", network])?;

@@ -76,7 +76,7 @@ const SITE: &str = r#"connections { cloud {
                      remote_ts = 0.0.0.0/0, ::/0
                      mark_in = %unique
                      mark_out = %unique
-                     updown = /bin/true -ln Tunnel1 -ll 169.254.1.2/30 -r 10.10.1.0/24 } }
+                     updown = /bin/true -ln Tunnel1 -ll 169.254.10.2/30 -r 10.10.1.0/24 } }
 } }
 secrets { ike { secret = "{secret}" } }"#;
 

@@ -44,13 +44,18 @@ fn bird(lab: &Lab, host: &str, id: u8, protocols: &str) -> Result<Process> {
     Process::start(&command, &[], &dir.join("bird.log"))
 }
 
+/// The first three bytes of the addresses in the tunnel to a peer, as the manual has them.
+fn inside_network(peer: u8) -> String {
+    format!("169.254.{}", 10 + peer / 2)
+}
+
 /// Starts BGP on all three hosts. The gateway prefers the first tunnel.
 fn speak_bgp(lab: &Lab) -> Result<Vec<Process>> {
     let mut ours = "protocol direct { ipv4; interface \"in0\"; }\n".to_owned();
     let mut all = Vec::new();
     for n in PEERS {
         let host = format!("peer{n}");
-        let net = format!("169.254.{n}");
+        let net = inside_network(n);
         lab.ip(&host, &format!("addr add {net}.1/30 dev ipsec0"))?;
         let theirs = format!(
             "protocol static {{ ipv4; route 10.7.0.0/16 blackhole; }}\n\
@@ -80,8 +85,9 @@ fn goes_by(sites: &TwoSites, device: &str) -> Result<()> {
 fn bgp_chooses_between_two_tunnels_and_a_kill_leaks_nothing() -> Result<()> {
     let mut sites = TwoSites::start(|c, n| {
         c.actions = format!("interface = \"aws{n}\"\nstart_action = \"start\"");
+        let net = inside_network(n);
         c.tables = format!(
-            "[interfaces.aws{n}]\naddresses = [\"169.254.{n}.2/30\"]\nblackholes = [\"10.7.0.0/16\"]\n"
+            "[interfaces.aws{n}]\naddresses = [\"{net}.2/30\"]\nblackholes = [\"10.7.0.0/16\"]\n"
         );
     })?;
     let pings = Pings::start(&sites.lab, "host", FAR, "0.1")?;
@@ -112,7 +118,7 @@ fn bgp_chooses_between_two_tunnels_and_a_kill_leaks_nothing() -> Result<()> {
         Ok(true)
     })?;
     let addresses = sites.ip("addr show aws1")?;
-    ensure!(addresses.contains("169.254.1.2/30"), "{addresses}");
+    ensure!(addresses.contains("169.254.10.2/30"), "{addresses}");
     sites.member.start_again(&[])?;
     goes_by(&sites, "aws1")?;
     pings.run(5, secs(60))?;
@@ -137,7 +143,7 @@ fn standby(plane: Plane) -> Result<()> {
         c.actions = format!("interface = \"vpc\"\npriority = {n}\nreplay_window = 0");
         if n == 1 {
             c.actions += "\nstart_action = \"trap\"";
-            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.1.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\nexclusive = true\n".into();
+            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.10.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\nexclusive = true\n".into();
         }
     })?;
     let from = socket(&sites.lab, "host", "10.10.2.10:9")?;
@@ -172,7 +178,7 @@ fn standby(plane: Plane) -> Result<()> {
         sites.ip(removes)?;
         arrives(&from, &first, removes.as_bytes())?;
         until(secs(20), "the address is back", || {
-            Ok(sites.ip("addr show vpc")?.contains("169.254.1.2/30"))
+            Ok(sites.ip("addr show vpc")?.contains("169.254.10.2/30"))
         })?;
     }
     sites.member.kill9()?;

@@ -2,7 +2,7 @@
 # The far side at Azure for the first tunnel of bird.conf or frr.conf. Not run: it needs an account.
 # GROUP has a route-based VPN gateway named "gateway", and KEY is the pre-shared key.
 # Azure takes link-local addresses only from 169.254.21.0 to 169.254.22.255. So on the members,
-# replace 169.254.1. by 169.254.21.
+# replace 169.254.10. by 169.254.21.
 set -eu
 az network vnet-gateway update -g "$GROUP" -n gateway --enable-bgp true --asn 64512 \
     --set 'bgpSettings.bgpPeeringAddresses[0].customBgpIpAddresses=["169.254.21.1"]'

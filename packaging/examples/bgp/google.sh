@@ -5,7 +5,7 @@ set -eu
 gcloud compute routers create router --network "$NETWORK" --asn 64512
 gcloud compute external-vpn-gateways create headquarters --interfaces 0=192.0.2.2
 for n in 0 1; do
-    net=169.254.$((2 * n + 1))
+    net=169.254.$((10 + n))
     gcloud compute vpn-tunnels create "tunnel$n" --vpn-gateway gateway --interface "$n" \
         --router router --peer-external-gateway headquarters --peer-external-gateway-interface 0 \
         --ike-version 2 --shared-secret "$KEY"
