@@ -20,7 +20,7 @@ pub const CLASSES: &str = "--classes";
 
 /// A drill.
 pub struct Drill {
-    /// Its name, as in `rekey::both_sides_rekey_at_once`.
+    /// Its name, as in `ike::rekey::both_sides_rekey_at_once`.
     pub name: String,
     /// Its class.
     pub class: Class,

@@ -185,7 +185,7 @@ fn has_test(text: &str, name: &str) -> bool {
 #[test]
 fn no_test_hides_among_the_drills() -> Result<()> {
     let mut complaints = Vec::new();
-    for directory in ["drills", "field", "interop"] {
+    for directory in ["drills", "interop"] {
         for path in files(&format!("cluster-tests/tests/{directory}"), "rs")? {
             let text = read(&path)?;
             if text.contains("test]") || text.contains("#[ignore") {

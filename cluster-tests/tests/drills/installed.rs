@@ -8,7 +8,7 @@ mod signatures;
 mod upgrade;
 mod years;
 
-use crate::health::{ACCEPT_CALLS, DROP_CALLS};
+use crate::monitoring::health::{ACCEPT_CALLS, DROP_CALLS};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::host;
 use evergate_cluster_tests::flow::Flow;
