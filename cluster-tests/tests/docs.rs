@@ -236,7 +236,7 @@ fn coverage_tables_name_what_exists() -> Result<()> {
 #[test]
 fn what_bounds_a_threat_is_shown_by_a_test() -> Result<()> {
     let mut source = Source::default();
-    let text = read("docs/reference/threats.md")?;
+    let text = read("docs/internals/threats.md")?;
     let rows = rows(&text, &["at worst", "what bounds it", "shown by"]);
     ensure!(rows.len() > 10, "only {} rows were found", rows.len());
     let mut complaints = Vec::new();

@@ -1,8 +1,8 @@
-# The guide to these values is docs/how-to/kubernetes.md. Only `image.repository` and `gateways` must be
+# The guide to these values is docs/start/kubernetes.md. Only `image.repository` and `gateways` must be
 # set.
 
 image:
-  # Where the nodes find the image: see docs/how-to/kubernetes-platforms.md.
+  # Where the nodes find the image: see docs/reference/kubernetes.md.
   repository: localhost/evergate
   # The chart's appVersion if empty.
   tag: ""
@@ -75,7 +75,7 @@ admin:
     loadBalancerSourceRanges: []
     annotations: {}
 
-# The web console, a container in each member's pod: see docs/how-to/console.md. A change of
+# The web console, a container in each member's pod: see docs/operate/console.md. A change of
 # `enabled`, of `service.enabled` or of the Secret's name restarts the members one by one.
 console:
   enabled: true
@@ -97,7 +97,7 @@ console:
   resources:
     requests: {cpu: 20m, memory: 128Mi}
 
-# The portal, where people sign in and get their profiles: see docs/how-to/portal.md. It is a
+# The portal, where people sign in and get their profiles: see docs/people/sso.md. It is a
 # container in each member's pod, behind port 443 of the Service NAME-portal. A change of `enabled`
 # or of the Secret's name restarts the members one by one.
 portal:
@@ -248,7 +248,7 @@ realtimeCapabilities: false
 fastPathCapabilities: false
 
 # A container that tells the other members at once when the member's dies. Without it, they wait for
-# its lease. See docs/how-to/fencer.md.
+# its lease. See docs/reference/failover.md.
 fencer:
   enabled: true
   resources:

@@ -1,4 +1,4 @@
-"""The chart, installed as docs/how-to/kubernetes.md says, and what can be asked of its members."""
+"""The chart, installed as docs/start/kubernetes.md says, and what can be asked of its members."""
 
 import contextlib
 import json

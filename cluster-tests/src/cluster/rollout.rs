@@ -1,5 +1,5 @@
 //! A cluster under traffic whose members change their build one by one, as
-//! docs/how-to/upgrades.md says.
+//! docs/operate/upgrades.md says.
 
 use super::{Gateway, MEMBERS, Trio};
 use crate::duo::C1;

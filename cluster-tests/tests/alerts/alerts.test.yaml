@@ -20,7 +20,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a}
             exp_annotations:
               summary: "Member a cannot be scraped."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberdown
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatememberdown
   - interval: 1m
     input_series:
       - series: 'evergate_raft_member_reachable{job="vpn", instance="a", member="m2"}'
@@ -33,7 +33,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, member: m2}
             exp_annotations:
               summary: "The leader does not hear from member m2."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberunreachable
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatememberunreachable
   - interval: 1m
     input_series:
       - series: 'evergate_healthy{job="vpn", instance="a"}'
@@ -46,7 +46,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, instance: a}
             exp_annotations:
               summary: "Member a has stopped serving."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberfailed
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatememberfailed
   - interval: 1m
     input_series:
       - series: 'evergate_has_majority{job="vpn", instance="a"}'
@@ -61,7 +61,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn}
             exp_annotations:
               summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatenomajority
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatenomajority
   - interval: 1m
     input_series:
       - series: 'evergate_gateway_served{job="vpn", instance="a", gateway="g1"}'
@@ -76,7 +76,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, gateway: g1}
             exp_annotations:
               summary: "No member serves gateway g1."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergategatewaynotserved
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergategatewaynotserved
   - interval: 1m
     input_series:
       - series: 'evergate_alerts{job="vpn", instance="a", name="tunnel-outage"}'
@@ -89,7 +89,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, name: tunnel-outage}
             exp_annotations:
               summary: "A member raises the alert tunnel-outage."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatealertraised
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatealertraised
   - interval: 1m
     input_series:
       - series: 'evergate_child_up{job="vpn", instance="a", connection="site", child="net", start_action="start"}'
@@ -104,7 +104,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, connection: site, child: net}
             exp_annotations:
               summary: "Child net of connection site is down."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetunneldown
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatetunneldown
   - interval: 1m
     input_series:
       - series: 'evergate_ike_failures_total{job="vpn", instance="a", reason="certificate"}'
@@ -121,7 +121,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, reason: certificate}
             exp_annotations:
               summary: "More exchanges fail with certificate than handshakes succeed."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatehandshakesfailing
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatehandshakesfailing
   - interval: 1m
     input_series:
       - series: 'evergate_pool_free_addresses{job="vpn", instance="a", pool="staff"}'
@@ -136,7 +136,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, pool: staff}
             exp_annotations:
               summary: "Pool staff has less than a tenth of its addresses left."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepoolnearlyexhausted
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatepoolnearlyexhausted
   - interval: 1m
     input_series:
       - series: 'evergate_certificate_overdue_timestamp_seconds{job="vpn", instance="a", kind="local", name="site"}'
@@ -149,7 +149,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, kind: local, name: site}
             exp_annotations:
               summary: "The local certificate of site expires soon, and has not been replaced."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecertificateexpiring
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatecertificateexpiring
   - interval: 1m
     input_series:
       - series: 'evergate_radius_server_silent{job="vpn", instance="a", server="aaa:1812"}'
@@ -164,7 +164,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, server: "aaa:1812"}
             exp_annotations:
               summary: "RADIUS server aaa:1812 does not answer."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateradiussilent
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergateradiussilent
   - interval: 1m
     input_series:
       - series: 'evergate_takeover_phase_duration_seconds_count{job="vpn", instance="a", phase="lease_expiry"}'
@@ -179,7 +179,7 @@ tests:
           - exp_labels: {severity: info, job: vpn}
             exp_annotations:
               summary: "A gateway was taken from a member that had fallen silent."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetakeover
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatetakeover
   - interval: 1m
     input_series:
       - series: 'evergate_lease_headroom_seconds{job="vpn", instance="a", gateway="g1"}'
@@ -194,7 +194,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a, gateway: g1}
             exp_annotations:
               summary: "The lease of a for gateway g1 is renewed late."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateleaseheadroomlow
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergateleaseheadroomlow
   - interval: 1m
     input_series:
       - series: 'evergate_commit_duration_seconds_bucket{job="vpn", instance="a", le="0.131072"}'
@@ -211,7 +211,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a}
             exp_annotations:
               summary: "One commit in a hundred of a takes more than 250 ms."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecommitsslow
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatecommitsslow
   - interval: 1m
     input_series:
       - series: 'evergate_raft_replication_lag_entries{job="vpn", instance="a", member="m2"}'
@@ -230,7 +230,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, member: m2}
             exp_annotations:
               summary: "Member m2 is more than 1000 log entries behind."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatereplicationlag
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatereplicationlag
   - interval: 1m
     input_series:
       - series: 'evergate_packet_drops_total{job="vpn", instance="a", reason="overrun"}'
@@ -247,7 +247,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a, reason: overrun}
             exp_annotations:
               summary: "a drops more than one packet in a thousand as overrun."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepacketsdropped
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatepacketsdropped
   - interval: 1m
     input_series:
       - series: 'evergate_streamed_problems{job="vpn", instance="a", kind="flows"}'
@@ -262,7 +262,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, kind: flows}
             exp_annotations:
               summary: "Not all flows are replicated: a takeover would lose the rest."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatestatenotreplicated
   - interval: 1m
     input_series:
       - series: 'evergate_route_hook_up{job="vpn", instance="a", gateway="g"}'
@@ -277,11 +277,11 @@ tests:
           - exp_labels: {severity: critical, job: vpn, instance: a, gateway: g}
             exp_annotations:
               summary: "The route hook of a fails: a gateway's traffic may go to another host."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergateroutehookfailing
           - exp_labels: {severity: critical, job: vpn, instance: b}
             exp_annotations:
               summary: "The route hook of b fails: a gateway's traffic may go to another host."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergateroutehookfailing
   - interval: 1m
     input_series:
       - series: 'evergate_trace_spans_total{job="vpn", instance="a", result="failed"}'
@@ -294,7 +294,7 @@ tests:
           - exp_labels: {severity: info, job: vpn, instance: a, result: failed}
             exp_annotations:
               summary: "The collector does not take the traces of a."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatetraceslost
   - interval: 1m
     input_series:
       - series: 'evergate_controller_api_up{job="vpn", instance="a"}'
@@ -309,7 +309,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn}
             exp_annotations:
               summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatekubernetesapidown
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatekubernetesapidown
   - interval: 1m
     input_series:
       - series: 'evergate_controller_policy_valid{job="vpn", instance="a"}'
@@ -324,4 +324,4 @@ tests:
           - exp_labels: {severity: warning, job: vpn}
             exp_annotations:
               summary: "The policy from ConfigMaps and custom resources is refused."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepolicyinvalid
+              runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatepolicyinvalid

@@ -1,18 +1,29 @@
-//! The book has every page, and the README agrees with it.
+//! An index has every page, and the README agrees with the manual.
 
 use super::{files, read, verdict};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use evergate_cluster_tests::{Result, pages};
 
+/// The operator's book, the contributors' index, and the index of the RFCs, each with its folder.
+const INDEXES: [(&str, &str); 3] = [
+    ("docs/", "SUMMARY.md"),
+    ("docs/internals/", "README.md"),
+    ("docs/rfc/", "README.md"),
+];
+
+/// The pages for contributors that people expect at the top of `docs`.
+const AT_THE_TOP: [&str; 2] = ["docs/architecture.md", "docs/CONTRIBUTING.md"];
+
 #[test]
-fn the_summary_lists_every_page_once() -> Result<()> {
-    let summary = read("docs/SUMMARY.md")?;
+fn every_page_is_in_its_index() -> Result<()> {
     let mut complaints = Vec::new();
     for page in files("docs", "md")? {
-        let link = page.trim_start_matches("docs/");
-        let count = summary.matches(&format!("]({link})")).count();
-        if count != 1 && link != "SUMMARY.md" {
-            complaints.push(format!("docs/SUMMARY.md lists {link} {count} times"));
+        let innermost = INDEXES.iter().rfind(|(folder, _)| page.starts_with(folder));
+        let (folder, index) = innermost.context("a page is below docs")?;
+        let link = page.trim_start_matches(folder);
+        let is_listed = read(&format!("{folder}{index}"))?.contains(&format!("]({link})"));
+        if !is_listed && link != *index && !AT_THE_TOP.contains(&&page[..]) {
+            complaints.push(format!("{folder}{index} does not list {link}"));
         }
     }
     verdict(&complaints)
@@ -45,7 +56,7 @@ fn the_readme_repeats_the_manual() -> Result<()> {
     let drill = commands("docs/start/first-cluster.md", "Kill the active member")?;
     let shown = commands("README.md", "A failover drill")?;
     ensure!(shown == drill, "{shown:#?} instead of {drill:#?}");
-    let chart = commands("docs/how-to/kubernetes.md", "The first tunnel")?;
+    let chart = commands("docs/start/kubernetes.md", "The first tunnel")?;
     let shown = commands("README.md", "On Kubernetes")?;
     ensure!(
         !shown.is_empty() && chart.starts_with(&shown),

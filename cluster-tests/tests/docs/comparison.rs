@@ -23,7 +23,7 @@ fn selects_a_drill(filter: &str) -> Result<bool> {
 
 #[test]
 fn each_compared_feature_has_a_command_that_exists() -> Result<()> {
-    let text = read("docs/reference/comparison.md")?;
+    let text = read("docs/judge/comparison.md")?;
     let program = binary()?;
     let rows = rows(&text, &["feature", "Evergate"]);
     ensure!(rows.len() > 10, "only {} rows were found", rows.len());

@@ -9,6 +9,9 @@ use std::{collections::BTreeSet, fs};
 /// Kinds of block that are output or source code, or that another test checks.
 const NO_RECIPES: [&str; 5] = ["", "text", "rust", "toml", "toml wrong"];
 
+/// The parts of the manual that tell an operator how to do something.
+const GUIDE: [&str; 4] = ["sites", "people", "operate", "automate"];
+
 /// The link to a page from one in `docs/internals`.
 fn link_to(page: &str) -> String {
     match page.strip_prefix("docs/") {
@@ -37,7 +40,8 @@ fn every_recipe_is_run_by_a_test_or_marked_as_not_run() -> Result<()> {
 #[test]
 fn every_promise_is_shown_by_a_test_or_marked_as_not_run() -> Result<()> {
     let mut sections = BTreeSet::new();
-    for page in files("docs/how-to", "md")? {
+    let guide = GUIDE.map(|part| files(&format!("docs/{part}"), "md"));
+    for page in guide.into_iter().collect::<Result<Vec<_>>>()?.concat() {
         let link = link_to(&page);
         let text = read(&page)?;
         let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
@@ -164,7 +168,7 @@ fn imported(format: &str, text: &str) -> Result<Vec<String>> {
 
 #[test]
 fn each_line_of_the_migration_is_what_the_import_makes() -> Result<()> {
-    let text = read("docs/how-to/migration.md")?;
+    let text = read("docs/reference/migration.md")?;
     let mut complaints = Vec::new();
     let rows = rows(
         &text,

@@ -25,10 +25,10 @@ const ALL: [&str; 3] = ["m1", "m2", "m3"];
 const INSTALL: &str = "start/install.md";
 const CLUSTER: &str = "start/first-cluster.md";
 const PHONE: &str = "start/first-phone.md";
-const MEMBERS: &str = "how-to/members.md";
-const RECOVERY: &str = "how-to/recovery.md";
+const MEMBERS: &str = "operate/members.md";
+const RECOVERY: &str = "operate/backups.md";
 const ENABLE_PORTAL: &str = "evergate ctl portal enable --url https://portal.example.org";
-const UPGRADES: &str = "how-to/upgrades.md";
+const UPGRADES: &str = "operate/upgrades.md";
 
 /// strongSwan as its package ships it, with the file that `ctl site add` has printed.
 struct Branch {
@@ -207,8 +207,8 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
         "would lose the quorum",
     )?;
     hosts.run("m2", "systemctl start evergate")?;
-    hosts.follow("", "how-to/keys.md", "Rotating the cluster key")?;
-    hosts.follow("", "how-to/keys.md", "Removing retired keys")?;
+    hosts.follow("", "operate/keys.md", "Rotating the cluster key")?;
+    hosts.follow("", "operate/keys.md", "Removing retired keys")?;
     let damage = "systemctl stop evergate; : >/var/lib/evergate/member.pem
         head -c 64 /dev/zero >/var/cache/evergate/members
         evergate check; systemctl start evergate; evergate ctl wait";

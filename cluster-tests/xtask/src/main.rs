@@ -119,7 +119,7 @@ enum Task {
         #[arg(long, value_name = "DIR", value_parser = absolute)]
         source: Option<PathBuf>,
     },
-    /// Measure Evergate; docs/reference/performance.md has the methods and results
+    /// Measure Evergate; docs/judge/performance.md has the methods and results
     ///
     /// Each measurement shows its progress, and then prints one table. The status tells whether all
     /// cases could be measured; a missed target does not affect it.

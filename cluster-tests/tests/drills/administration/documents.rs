@@ -17,9 +17,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 
-const RUNNING: &str = "docs/how-to/running.md";
-const PEERS: &str = "docs/how-to/site-to-site.md";
-const CERTIFICATES: &str = "docs/how-to/certificates.md";
+const RUNNING: &str = "docs/reference/service.md";
+const PEERS: &str = "docs/sites/site-to-site.md";
+const CERTIFICATES: &str = "docs/sites/certificates.md";
 
 /// The placeholder for the pre-shared key in the pages.
 const PLACEHOLDER: &str = "THE-KEY";
@@ -108,6 +108,20 @@ impl Shell {
         commands.iter().map(|command| self.run(command)).collect()
     }
 
+    /// Starts both ends of the manual's tunnel to strongSwan, and returns the peer.
+    fn connect_the_branch(&mut self) -> Result<StrongSwan> {
+        let ours = section(PEERS, "Our side")?.remove(0).text;
+        self.write("/etc/evergate/evergate.toml", &format!("{MEMBER}{ours}"))?;
+        self.write("/etc/evergate/branch.psk", PLACEHOLDER)?;
+        let peer = StrongSwan::start(&self.lab, "peer1", Esp::InUdp, &[])?;
+        peer.load_text(&section(PEERS, "strongSwan")?.remove(0).text)?;
+        self.follow(RUNNING, "Running", 0)?;
+        until(secs(60), "the tunnel comes up by itself", || {
+            Ok(Spis::of(&peer.sas()?).child.len() == 1)
+        })?;
+        Ok(peer)
+    }
+
     fn finish(mut self) {
         self.member = None;
         self.lab.passed();
@@ -122,16 +136,7 @@ fn the_manual_builds_without_a_warning() -> Result<()> {
 #[drill(quick)]
 fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     let mut shell = Shell::new()?;
-    let ours = section(PEERS, "Our side")?.remove(0).text;
-    shell.write("/etc/evergate/evergate.toml", &format!("{MEMBER}{ours}"))?;
-    shell.write("/etc/evergate/branch.psk", PLACEHOLDER)?;
-    let theirs = section(PEERS, "strongSwan")?.remove(0).text;
-    let peer = StrongSwan::start(&shell.lab, "peer1", Esp::InUdp, &[])?;
-    peer.load_text(&theirs)?;
-    shell.follow(RUNNING, "Running", 0)?;
-    until(secs(60), "the tunnel comes up by itself", || {
-        Ok(Spis::of(&peer.sas()?).child.len() == 1)
-    })?;
+    let peer = shell.connect_the_branch()?;
     let before = Spis::of(&peer.sas()?).child;
     peer.rekey_child("net")?;
     until(secs(60), "the key exchange of a rekey fits, too", || {
@@ -141,7 +146,7 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
     Flow::start(&shell.lab, ends.0, ends.1, millis(10), 200)?.runs(10, secs(30))?;
 
-    let logging = ("docs/how-to/telemetry.md", "Changing what is logged");
+    let logging = ("docs/operate/monitoring.md", "Changing what is logged");
     let said = shell.follow(logging.0, logging.1, 0)?;
     let shown = section(logging.0, logging.1)?.remove(0).text;
     ensure!(
@@ -149,14 +154,15 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
             .eq(shown.lines().filter(|l| !l.starts_with('#'))),
         "{said}"
     );
-    shell.follow("docs/how-to/terminal.md", "Completions and manual pages", 0)?;
-    shell.follow("docs/how-to/members.md", "With your own CA", 0)?;
+    shell.follow("docs/reference/ctl.md", "Completions and manual pages", 0)?;
+    shell.follow("docs/reference/cluster.md", "With your own CA", 0)?;
+    let theirs = section(PEERS, "strongSwan")?.remove(0).text;
     shell.write("/etc/swanctl/swanctl.conf", &theirs)?;
-    shell.follow("docs/how-to/migration.md", "Steps", 0)?;
-    shell.follow("docs/how-to/migration.md", "Steps", 1)?;
+    shell.follow("docs/sites/migration.md", "Steps", 0)?;
+    shell.follow("docs/sites/migration.md", "Steps", 1)?;
 
     shell.write("site.toml", "[pools.p]\naddrs = '10.99.0.0/24'\n")?;
-    let page = "docs/how-to/remote-administration.md";
+    let page = "docs/reference/administration.md";
     for command in section(page, "The policy and its history")?[0].commands() {
         shell.run(&command.replace(" 6", " 1"))?;
     }
@@ -167,9 +173,9 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
         "The policy as a document",
         "Confirming a change",
     ] {
-        shell.follow("docs/how-to/policy.md", heading, 0)?;
+        shell.follow("docs/operate/policy.md", heading, 0)?;
     }
-    // installed.rs follows docs/how-to/recovery.md with a cluster. This gateway is standalone.
+    // installed.rs follows docs/operate/backups.md with a cluster. This gateway is standalone.
     shell.run("evergate ctl backup /var/backups/evergate")?;
     shell.member = None;
     fs::remove_dir_all(shell.root.join("var/lib/evergate"))?;
@@ -177,6 +183,36 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     shell.run(&format!("{restore} /var/backups/evergate"))?;
     shell.run("evergate run --config /etc/evergate/evergate.toml")?;
     ensure!(shell.run("evergate ctl pools")?.contains("10.99.0."));
+    drop(peer);
+    shell.finish();
+    Ok(())
+}
+
+#[drill]
+fn grpcurl_and_python_call_the_api() -> Result<()> {
+    let page = "docs/automate/grpc.md";
+    let mut shell = Shell::new()?;
+    let grpcurl = run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/grpcurl")])?;
+    symlink(grpcurl.trim(), shell.root.join("bin/grpcurl"))?;
+    let peer = shell.connect_the_branch()?;
+    let listed = shell.follow(page, "The gRPC API", 0)?;
+    ensure!(listed.contains(r#""remoteId": "192.0.2.1""#), "{listed}");
+
+    shell.follow(page, "A Python client", 0)?;
+    shell.write("list_sas.py", &section(page, "A Python client")?[1].text)?;
+    let listed = shell.run("/usr/bin/python3 list_sas.py")?;
+    ensure!(
+        listed.starts_with("branch: 192.0.2.1 at ") && listed.contains("  net: 10.10.2.0/24 ==="),
+        "{listed}"
+    );
+
+    shell.follow(page, "Find a call and make it", 0)?;
+    let before = Spis::of(&peer.sas()?).child;
+    shell.follow(page, "Find a call and make it", 1)?;
+    until(secs(60), "the peer has a new tunnel", || {
+        let now = Spis::of(&peer.sas()?).child;
+        Ok(!now.is_empty() && now.is_disjoint(&before))
+    })?;
     drop(peer);
     shell.finish();
     Ok(())

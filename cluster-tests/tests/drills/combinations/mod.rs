@@ -179,7 +179,7 @@ fn check_refuses_what_the_manual_says() -> Result<()> {
     tables.extend(
         IMPOSSIBLE.map(|pair| format!("| {} | the event needs a second member |\n", listed(&pair))),
     );
-    let page = "docs/reference/combinations.md";
+    let page = "docs/internals/combinations.md";
     ensure!(
         pages::read(page)?.contains(&tables),
         "{page} lacks:\n{tables}"

@@ -88,7 +88,7 @@ fn openssl_makes_and_checks_the_signatures_of_a_peer() -> Result<()> {
     Ok(())
 }
 
-/// Follows the commands of docs/how-to/certificates.md, for two gateways.
+/// Follows the commands of docs/reference/certificates.md, for two gateways.
 const OWN_AUTHORITY: &str = r#"
 evergate pki user init pki --unlimited --key-type mldsa87
 for name in gw peer1 former; do evergate pki user gateway pki --name $name.test; done

@@ -26,7 +26,7 @@ fn old_and_new_profiles_work_until_the_former_ca_is_retired() -> Result<()> {
         ])
     };
     let commands = |heading| -> Result<Vec<String>> {
-        Ok(pages::section("docs/how-to/users-ca.md", heading)?
+        Ok(pages::section("docs/reference/users-ca.md", heading)?
             .iter()
             .flat_map(Block::commands)
             .collect())

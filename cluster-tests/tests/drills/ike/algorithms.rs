@@ -52,7 +52,7 @@ fn the_defaults_are_hybrid_where_the_peer_is() -> Result<()> {
 
 /// Runs the commands under a heading of the manual's page.
 fn follow(duo: &Duo, heading: &str) -> Result<String> {
-    let blocks = pages::section("docs/how-to/algorithms.md", heading)?;
+    let blocks = pages::section("docs/reference/algorithms.md", heading)?;
     let mut said = String::new();
     for line in blocks.iter().flat_map(Block::commands) {
         said += &duo.member.ctl(&Vec::from_iter(line.split(' ').skip(2)))?;

@@ -7,8 +7,8 @@ use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, invariant, portal::Laptop, secs, until};
 use std::fs;
 
-const COMPROMISE: &str = "how-to/compromise.md";
-const KEYS: &str = "how-to/keys.md";
+const COMPROMISE: &str = "operate/compromise.md";
+const KEYS: &str = "operate/keys.md";
 
 /// Calls the API of m1 with a credential from the stolen disk. The caller trusts m1's present CA.
 const CALL: &str = "evergate ctl --server m1=127.0.0.1:4512 --ca /etc/evergate/cluster/ca.pem";

@@ -195,7 +195,7 @@ fn with_tunnel(members: usize, mut values: Value) -> Result<(Release, Tunnel)> {
     Ok((release, tunnel))
 }
 
-/// Calls the first member's API as docs/how-to/kubernetes.md says: by the name of the Service.
+/// Calls the first member's API as docs/start/kubernetes.md says: by the name of the Service.
 fn a_token_opens_the_admin_api(release: &Release) -> Result<()> {
     let create = ["token", "create", "robot", "--role", "reader"];
     let token = release.lab.dir().join("admin.token");

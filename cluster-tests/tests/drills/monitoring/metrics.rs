@@ -73,9 +73,9 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     let alerts = after(ALERTS, "- alert: ")?;
     assert!(alerts.len() > 10, "{alerts:?}");
     assert_eq!(after(tests, "- alertname: ")?, alerts);
-    assert_eq!(after("docs/how-to/runbooks.md", "## ")?, alerts);
+    assert_eq!(after("docs/troubleshoot/runbooks.md", "## ")?, alerts);
     let anchors: Vec<String> = alerts.iter().map(|name| name.to_lowercase()).collect();
-    let url = "runbook_url: http://localhost:3000/how-to/runbooks.html#";
+    let url = "runbook_url: http://localhost:3000/troubleshoot/runbooks.html#";
     assert_eq!(after(ALERTS, url)?, anchors);
     let drills = read("cluster-tests/tests/drills/monitoring/metrics.rs")?
         + &read("cluster-tests/tests/drills/kubernetes/controller.rs")?
@@ -145,7 +145,7 @@ fn metrics_follow_a_tunnel_and_are_as_documented() -> Result<()> {
     fs::write(&file, &metrics)?;
     let file = file.to_str().context("path")?;
     run(&["sh", "-c", "promtool check metrics <\"$0\"", file])?;
-    let page = read("docs/how-to/telemetry.md")?;
+    let page = read("docs/reference/telemetry.md")?;
     let rows: Vec<&str> = page
         .lines()
         .filter(|line| line.starts_with("| `"))

@@ -1,4 +1,4 @@
-//! The devices of people, set up by the commands of docs/how-to/clients.md: scripts that send
+//! The devices of people, set up by the commands of docs/reference/clients.md: scripts that send
 //! what built-in clients do (cluster-tests/devices), and strongSwan.
 
 mod sessions;
@@ -80,7 +80,7 @@ impl LeaderView {
         crowd.lab.add_peer_behind_nat(3)?;
         let masquerade = "add rule ip nat post oifname up0 masquerade";
         crowd.lab.exec("nat3", &["nft", masquerade])?;
-        let page = fs::read_to_string(format!("{TESTS}/../docs/how-to/clients.md"))?;
+        let page = fs::read_to_string(format!("{TESTS}/../docs/reference/clients.md"))?;
         let blocks = page.split("```sh\n").skip(1);
         let mut blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
         let office = Self {

@@ -14,7 +14,7 @@ fn each_path_returns_after_a_reboot_of_its_member() -> Result<()> {
             4 * n - 3
         ))?;
     }
-    let blocks = pages::section("docs/how-to/scaling-out.md", "With static routes")?;
+    let blocks = pages::section("docs/operate/scaling-out.md", "With static routes")?;
     for (_, line) in blocks.iter().flat_map(Block::steps) {
         router(&line)?;
     }

@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// With `--log-format json`: the error that ends the process, or a panic.

@@ -51,8 +51,9 @@ mod tests {
     /// This test links all crates of both programs that have declarations.
     #[test]
     fn the_reference_of_events_and_limits_is_current() {
-        let page = "reference/events-and-limits.md";
-        EventDeclaration::table(&EventDeclaration::all()).assert_is_in(page, "log events");
-        LimitDeclaration::table(&LimitDeclaration::all()).assert_is_in(page, "limits");
+        let events = EventDeclaration::table(&EventDeclaration::all());
+        events.assert_is_in("reference/events.md", "log events");
+        let limits = LimitDeclaration::table(&LimitDeclaration::all());
+        limits.assert_is_in("internals/limits.md", "limits");
     }
 }

@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// The controller is running.
@@ -61,5 +61,5 @@ fn the_reference_of_events_is_current() {
     let mut events = EventDeclaration::all();
     events.retain(|event| event.file == file!());
     let table = EventDeclaration::table(&events);
-    table.assert_is_in("reference/events-and-limits.md", "Kubernetes log events");
+    table.assert_is_in("reference/events.md", "Kubernetes log events");
 }

@@ -1,8 +1,8 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// This member begins or continues the order of an
-    /// [ACME certificate](../how-to/certificates.md#acme).
+    /// [ACME certificate](../sites/certificates.md#acme).
     INFO AcmeOrdering = "acme-ordering",
     /// This member has opened a port, to answer ACME challenges until the CA has validated them.
     INFO AcmeListening = "acme-listening",

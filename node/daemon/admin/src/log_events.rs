@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// A call of the administration API was admitted. All lines of the call have its `request_id`.
@@ -16,7 +16,7 @@ evergate_catalog::events! {
     /// The new TLS files of the API are unusable. The previous ones remain in use.
     /// Remedy: Correct the files.
     WARN ApiTlsRefused = "api-tls-refused",
-    /// An entry of the [audit log](../how-to/remote-administration.md#the-audit-log).
+    /// An entry of the [audit log](administration.md#the-audit-log).
     INFO Audit = "audit",
     /// An entry of the audit log could not be replicated.
     /// Remedy: Keep this member's log, which has the entry, and run `ctl doctor`.

@@ -32,14 +32,14 @@ macro_rules! subjects {
                 let remedy = Subject::remedy_of(label).to_owned();
                 table.push([format!("`{label}`"), prose(symptom), prose(cause), remedy]);
             }
-            table.assert_is_in("how-to/troubleshooting.md", "findings");
+            table.assert_is_in("reference/diagnosis.md", "findings");
         }
     };
 }
 
 subjects! {
-    /// Wanted traffic does not pass. A member has [observed](health.md) an outage, and an alert is
-    /// raised.
+    /// Traffic that should pass does not. A member has [observed](../operate/monitoring.md) an
+    /// outage, and an alert is raised.
     Traffic = "traffic", "The finding has its own remedy. `ctl trace` follows a single packet.";
     /// No symptom yet. An [alert](health.md#alerts) is raised that is no outage.
     Alert = "alert", "The finding has its own remedy.";
@@ -59,7 +59,7 @@ subjects! {
     Redundancy = "redundancy",
         "Run three voters in separate zones, with two networks between them.";
     /// Peers get no answers. The member's workers [make no
-    /// progress](cluster.md#when-a-member-makes-no-progress).
+    /// progress](failover.md#when-a-member-makes-no-progress).
     Workers = "workers",
         "Look for a lack of CPU time or memory on the host, and restart the member.";
     /// Delays and lost packets. Other programs, or a CPU limit, keep the member waiting.
@@ -77,8 +77,9 @@ subjects! {
     /// replicated log.
     Replication = "replication",
         "Check the disks of the members, and the network between them.";
-    /// No symptom yet. After a takeover, [connections](connections.md) would break or learnt routes
-    /// would be missing, for the reason given.
+    /// No symptom yet. After a takeover,
+    /// [connections](failover.md#connections-through-a-firewall-or-nat) would break or learnt
+    /// routes would be missing, for the reason given.
     Streaming = "streaming",
         "Remove the cause before the next takeover.";
     /// A gateway is unreachable. The gateway has no owner, or its owner does not answer.
@@ -104,7 +105,7 @@ subjects! {
          the tunnel.";
     /// An address is unreachable. The link is down on the interface that has, or would get, the
     /// address. In a cluster also: a route to peers is missing, or its next hop does not answer
-    /// ([when a link fails](cluster.md#when-a-link-fails)).
+    /// ([when a link fails](failover.md#when-a-link-fails)).
     Link = "link",
         "Check the link, the route, and the host that is its next hop.";
     /// Protected packets do not reach the tunnel. Another routing rule (`ip rule`) precedes the
@@ -112,7 +113,7 @@ subjects! {
     Routing = "routing",
         "Remove the other rule, or place it after the member's.";
     /// A peer's first message never arrives. The kernel drops the message because the reverse path
-    /// differs: see [settings](running.md#the-system).
+    /// differs: see [settings](service.md#the-system).
     Filter = "rp_filter",
         "Set rp_filter to 2 (loose) on the interface, or make the routes symmetric.";
     /// Only the gateway itself reaches the other side. IP forwarding is disabled.
@@ -128,11 +129,11 @@ subjects! {
         "Raise net.netfilter.nf_conntrack_max.";
     /// A tunnel is down or incomplete. The peer that a connection names has failed in the last ten
     /// minutes, or grants only some networks. The finding says why: see [the usual
-    /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// causes](diagnosis.md#messages-of-failed-handshakes).
     Tunnel = "tunnel",
         "Check that the peer is reachable, and compare the settings of both ends.";
     /// A tunnel is up, but no traffic passes. Packets were dropped in the last few seconds, for the
-    /// given [reason](../reference/events-and-limits.md#drop-reasons). Check selectors, NAT rules
+    /// given [reason](events.md#drop-reasons). Check selectors, NAT rules
     /// and the firewall.
     Packets = "packets",
         "Capture the tunnel's packets to see which are dropped.";
@@ -148,57 +149,59 @@ subjects! {
     Pool = "pool",
         "Add addresses to the pool.";
     /// Some peers are refused, or get the wrong connection. The
-    /// [policy](../reference/configuration.md#warnings) has a warning.
+    /// [policy](configuration.md#warnings) has a warning.
     Policy = "policy",
         "Correct the setting that the finding names, or confirm a version that is on trial.";
     /// Peers with certificates are rejected, or revoked ones accepted. A CRL has expired or cannot
     /// be fetched. Or the API has no CRL, cannot read it, or cannot replicate all of it.
     Revocation = "revocation",
         "Publish a current CRL, and make it reachable from every member.";
-    /// Logins get no answer, or sessions are not accounted. A [RADIUS](radius.md) server
+    /// Logins get no answer, or sessions are not accounted. A [RADIUS](../people/radius.md) server
     /// does not answer this member, or the port for Disconnect and CoA requests is taken.
     Radius = "radius",
         "Check that the server is reachable, and knows this member's address and secret.";
     /// A firewall or route is not set after a takeover. The program is not on this member, cannot
-    /// be run, or [may not be](running.md#what-a-script-may-do).
+    /// be run, or [may not be](updown.md#what-a-script-may-do).
     Program = "updown",
         "Install the program on every member, executable by the member's user.";
-    /// A gateway is served, but gets no traffic. Its [route hook](routed.md#a-route-hook) fails or
-    /// hangs, or cannot be run on this member.
+    /// A gateway is served, but gets no traffic. Its [route hook](route-hooks.md#a-route-hook)
+    /// fails or hangs, or cannot be run on this member.
     RouteHook = "route-hook",
         "Run the hook by hand as the member's user, and correct it.";
     /// No symptom. The kernel or the container lacks Landlock or seccomp, so the member is [less
-    /// confined](running.md#privileges). Landlock must be listed in
+    /// confined](service.md#privileges). Landlock must be listed in
     /// `/sys/kernel/security/lsm`.
     Privileges = "privileges",
         "Enable Landlock and seccomp in the kernel or the container runtime.";
     /// No symptom yet. A restart would fail: the configuration, the cluster key or a TLS file is
     /// invalid, or the member's user cannot use it or a file of the state. Or a change of the
     /// configuration file is not in force: in a cluster, use `ctl config apply`. Or the members
-    /// write a [shared setting](../reference/files.md#settings) differently.
+    /// write a [shared setting](files.md#settings) differently.
     File = "file",
         "Correct the file or its permissions before the next restart.";
     /// A member stops serving. The disk with its state is nearly full, is slow, or hangs.
     Disk = "disk",
         "Free space on the disk, or move the member's state to a faster one.";
     /// Peers or members will soon fail to connect. A member's certificate, or the cluster CA's, has
-    /// expired or will soon. Or an [ACME certificate](certificates.md#acme) cannot be ordered.
+    /// expired or will soon. Or an [ACME certificate](../sites/certificates.md#acme) cannot be
+    /// ordered.
     Certificate = "certificate",
         "Renew the certificate, or remove the cause of the failed order.";
-    /// No symptom yet. There is no [usable backup](recovery.md#backing-up), or the last one is more
-    /// than a week old.
+    /// No symptom yet. There is no [usable backup](../operate/backups.md#backing-up), or the last
+    /// one is more than a week old.
     Backup = "backup", "Run `evergate ctl backup`, and see `systemctl status evergate-backup`.";
     /// No symptom, but an attacker can get in. A secret that a
-    /// [compromised member](compromise.md) knows is still in use.
+    /// [compromised member](../operate/compromise.md) knows is still in use.
     Exposure = "exposure", "`ctl exposure` says how to replace each secret.";
     /// No symptom. The data planes of the members support different features.
     Abilities = "abilities",
         "Use the same data plane on all members.";
-    /// No symptom. Members run different releases, or an [upgrade](upgrades.md) is not finalised.
+    /// No symptom. Members run different releases, or an [upgrade](../operate/upgrades.md) is not
+    /// finalised.
     Version = "version",
         "Upgrade the remaining members, and finalise the upgrade.";
     /// No symptom. Members have different cluster keys, a key file is unusable, or a
-    /// [rotation](keys.md#rotating-the-cluster-key) is not finished.
+    /// [rotation](../operate/keys.md#rotating-the-cluster-key) is not finished.
     Keys = "keys",
         "Give all members the same key files, or finish the rotation.";
     /// No symptom. A member is drained, so it gets no gateway that another can serve.

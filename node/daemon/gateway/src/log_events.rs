@@ -1,8 +1,8 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// The SAs of a previous process were resumed. `preinstalled` counts the Child SAs that the
-    /// [warm standby](../how-to/cluster.md#warm-standby) had ready.
+    /// [warm standby](failover.md#warm-standby) had ready.
     INFO Resumed = "resumed",
     /// This process has stopped serving a gateway, because another process may own the gateway or
     /// the log has failed.
@@ -38,12 +38,12 @@ evergate_catalog::events! {
     /// An IKE_SA_INIT request was rejected: there is no connection for its addresses, no algorithm
     /// in common, or the peer speaks IKEv1. Also logged for a refused ticket.
     /// Remedy: Follow the field `advice`, and see [usual
-    /// causes](../how-to/troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// causes](diagnosis.md#messages-of-failed-handshakes).
     WARN InitRefused = "init-refused",
     /// An exchange failed, or was refused by us or by the peer. The line gives the reason,
-    /// [once for each cause](../how-to/telemetry.md#why-a-tunnel-does-not-come-up).
+    /// [once for each cause](diagnosis.md#log-lines-of-failed-handshakes).
     /// Remedy: Follow the field `advice`, and see
-    /// [usual causes](../how-to/troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// [usual causes](diagnosis.md#messages-of-failed-handshakes).
     WARN NegotiationFailed = "negotiation-failed",
     /// A request of the peer collided with one of ours, and was answered with TEMPORARY_FAILURE.
     DEBUG RequestPostponed = "request-postponed",
@@ -55,7 +55,8 @@ evergate_catalog::events! {
     INFO IkeRekeyed = "ike-rekeyed",
     /// The IKE SA was closed. `reason` is `deleted-by-peer`, `deleted-by-us`, `rekeyed`,
     /// `reauthenticated`, `redirected`, `expired`, `withdrawn` (the policy no longer admits the
-    /// SA), `displaced`, `peer-lost-state` (the peer sent its QCD token), `peer-silent` or
+    /// SA), `displaced`, `max-devices` (another device of the user took its place), `childless` (it
+    /// had no Child SA), `peer-lost-state` (the peer sent its QCD token), `peer-silent` or
     /// `setup-failed`. For the last two, the preceding warning gives the cause. For an
     /// unauthenticated peer, only that warning is logged.
     INFO IkeClosed = "ike-closed",
@@ -109,7 +110,7 @@ evergate_catalog::events! {
     /// Remedy: Look at `ip rule` and table 220.
     ERROR ProtectFailed = "protect-failed",
     /// An IKE SA or a Child SA is ended because it has [lost its
-    /// access](../how-to/running.md#who-loses-access), for the reason given.
+    /// access](policy.md#who-loses-access), for the reason given.
     INFO AccessWithdrawn = "access-withdrawn",
     /// IKE SAs of a gateway were checked against the policy: all after a takeover or a new CRL, or
     /// those that a change of the policy or a user can affect. That took `micros` microseconds.
@@ -159,10 +160,10 @@ evergate_catalog::events! {
     /// lost.
     /// Remedy: Check that the cluster has a quorum.
     WARN CommitsUnfinished = "commits-unfinished",
-    /// A line of output of an `updown` [program](../how-to/running.md#updown-scripts).
+    /// A line of output of an `updown` [program](updown.md).
     INFO UpdownOutput = "updown-output",
     /// An `updown` program could not be run, [may not be
-    /// run](../how-to/running.md#what-a-script-may-do), failed, or was killed after 30 s.
+    /// run](updown.md#what-a-script-may-do), failed, or was killed after 30 s.
     /// Remedy: Correct the program, and check the firewall rules or routes that it should have
     /// changed.
     WARN UpdownFailed = "updown-failed",

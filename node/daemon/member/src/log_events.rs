@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// The member is looking for its cluster. It waits for a majority, or for all members on the
@@ -8,7 +8,7 @@ evergate_catalog::events! {
     INFO Joined = "joined",
     /// There is no token file, which is normal once the member has joined.
     DEBUG JoinTokenAbsent = "join-token-absent",
-    /// The [flow log](../how-to/telemetry.md#flow-logs) cannot be started. Tunnels are served.
+    /// The [flow log](telemetry.md#flow-logs) cannot be started. Tunnels are served.
     /// Remedy: Correct the cause that the line names, and restart the member.
     ERROR FlowLogUnavailable = "flow-log-unavailable",
     /// The arbiter is running.
@@ -26,7 +26,7 @@ evergate_catalog::events! {
     /// cause, which is most often a full or failing disk.
     ERROR MemberFailed = "member-failed",
     /// The member cannot commit any more, for the reason given. Its tunnels are in
-    /// [holdover](../how-to/holdover.md), and the member exits for a restart once its disk can be
+    /// [holdover](holdover.md), and the member exits for a restart once its disk can be
     /// written.
     /// Remedy: Free space on the disk, or repair it.
     ERROR LogFailed = "log-failed",
@@ -38,7 +38,7 @@ evergate_catalog::events! {
     /// Remedy: Start those members, or repair the network between the members.
     WARN MajorityAwaited = "majority-awaited",
     /// A majority has been unreachable for longer than an election takes: see [without a
-    /// majority](../how-to/cluster.md#without-a-majority).
+    /// majority](cluster.md#without-a-quorum).
     /// Remedy: Start the other members, or repair the network between them.
     ERROR MajorityLost = "majority-lost",
     /// A majority is reachable again, after `lost_ms`.
@@ -98,15 +98,16 @@ evergate_catalog::events! {
     /// seconds, and are counted as `relay_failed`. Logged once until relaying works again.
     /// Remedy: Check the network between the members.
     WARN RelayFailed = "relay-failed",
-    /// [Connections](../how-to/connections.md) or learnt routes are not replicated in full, for the
-    /// reason given. Tunnels are not affected.
-    /// Remedy: Do what the line says.
+    /// [Connections](failover.md#connections-through-a-firewall-or-nat) or learnt routes are not
+    /// replicated in full, for the reason given. Tunnels are not affected. Remedy: Do what the line
+    /// says.
     WARN StreamIncomplete = "stream-incomplete",
     /// The problems that `stream-incomplete` reported are over.
     INFO StreamComplete = "stream-complete",
     /// A handover has waited in vain for its successor to have all
-    /// [connections](../how-to/connections.md) or learnt routes, so some may stall or break.
-    /// Remedy: Run `ctl wait` before a gateway is moved to a member that has just started.
+    /// [connections](failover.md#connections-through-a-firewall-or-nat) or learnt routes, so some
+    /// may stall or break. Remedy: Run `ctl wait` before a gateway is moved to a member that has
+    /// just started.
     WARN StreamBehind = "stream-behind",
     /// The file `replay-edges` is damaged, or cannot be read or written. If this member starts and
     /// takes a gateway before another has served it, packets of the last minute can be replayed
@@ -114,7 +115,7 @@ evergate_catalog::events! {
     /// Remedy: Check the disk.
     WARN ReplayEdgesLost = "replay-edges-lost",
     /// The duration of this member's leases was adapted to [round trips and sync
-    /// times](../how-to/cluster.md#distance-and-slow-disks).
+    /// times](cluster.md#distance-and-slow-disks).
     INFO LeaseAdapted = "lease-adapted",
     /// The leader did not answer a lease request, or grants no leases at the moment.
     DEBUG LeaseDenied = "lease-denied",
@@ -123,7 +124,7 @@ evergate_catalog::events! {
     WARN LeaseExpired = "lease-expired",
     /// A gateway whose lease had expired has a lease again, and sends.
     INFO LeaseRestored = "lease-restored",
-    /// A gateway forwards without a lease: see [holdover](../how-to/holdover.md). New tunnels and
+    /// A gateway forwards without a lease: see [holdover](holdover.md). New tunnels and
     /// rekeys wait.
     /// Remedy: Restore the majority, or this member's connection to it. Do not restart this member
     /// meanwhile.
@@ -132,28 +133,28 @@ evergate_catalog::events! {
     INFO HoldoverEnded = "holdover-ended",
     /// This member does not take a gateway over, or has stopped serving it, because it does not
     /// reach the peers or the protected network, and another member may still serve them: see
-    /// [splits](../how-to/holdover.md#splits). Remedy: Repair the link that the line names.
+    /// [splits](holdover.md#splits). Remedy: Repair the link that the line names.
     WARN GatewayDeclined = "gateway-declined",
     /// The dead-man switch could not be refreshed, so nothing can be sent from the gateway
     /// addresses. If this persists, the member gives up its gateways. Remedy: Check that nf_tables
     /// works, and that no other program removes the tables named `evergate`.
     WARN SwitchFailed = "switch-failed",
     /// The system refused real-time priority or locked memory, which [short
-    /// leases](../how-to/cluster.md#choosing-the-lease) need. The member runs without them. Remedy:
+    /// leases](failover.md#choosing-the-lease) need. The member runs without them. Remedy:
     /// Grant the capability or limit that the line names, or choose a longer lease.
     WARN RealtimeRefused = "realtime-refused",
-    /// This member has a [fencer](../how-to/fencer.md).
+    /// This member has a [fencer](failover.md#the-fencer).
     INFO FencerReady = "fencer-ready",
     /// This member has no fencer, for the reason given, so a takeover from it would wait for its
     /// leases. The member retries every second.
-    /// Remedy: Start the [fencer](../how-to/fencer.md).
+    /// Remedy: Start the [fencer](failover.md#the-fencer).
     WARN FencerLost = "fencer-lost",
     /// The fencer of `member` has proved that `member` has died and is fenced. If that member was
     /// the leader (`led`), an election begins. Remedy: Find out why that member died, and start it
     /// again.
     WARN MemberDead = "member-dead",
     /// This member has a quarter more peers for its weight than another member, and has redirected
-    /// `moved` of them. With `moved=0`, no peer [may move](../how-to/cluster.md#spreading-the-load)
+    /// `moved` of them. With `moved=0`, no peer [may move](cluster.md#spreading-the-load)
     /// at present.
     INFO Rebalancing = "rebalancing",
     /// The packets of `sas` peers arrive at the member that has the sibling gateway `to`, so their
@@ -164,14 +165,14 @@ evergate_catalog::events! {
     /// The cluster refused this member's `zone` and `weight`, for the reason given.
     /// Remedy: Correct these keys, and restart the member.
     WARN PlacementRefused = "placement-refused",
-    /// A worker has [taken no input](../how-to/cluster.md#when-a-member-makes-no-progress) for ten
+    /// A worker has [taken no input](failover.md#when-a-member-makes-no-progress) for ten
     /// seconds.
     /// Remedy: Restart the member, and report a bug.
     ERROR WorkersStalled = "workers-stalled",
     /// No worker is stalled any more.
     INFO WorkersRecovered = "workers-recovered",
     /// A link, route or next hop that gateways need has failed on this member: see [when a link
-    /// fails](../how-to/cluster.md#when-a-link-fails). Remedy: Repair the link, route or next hop
+    /// fails](failover.md#when-a-link-fails). Remedy: Repair the link, route or next hop
     /// that the line names.
     WARN UplinkFailed = "uplink-failed",
     /// A link, route or next hop that had failed works again.
@@ -181,12 +182,12 @@ evergate_catalog::events! {
     /// The kernel refused to report network changes. Changes go undetected, and kernel state that
     /// other programs remove is not restored. Remedy: Restart the member.
     WARN NetworkWatchFailed = "network-watch-failed",
-    /// `rp_filter` of an interface was set to 2: see [settings](../how-to/running.md#the-system).
+    /// `rp_filter` of an interface was set to 2: see [settings](service.md#the-system).
     INFO RpFilterLoosened = "rp-filter-loosened",
     /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
-    /// Remedy: Set it by hand: see [settings](../how-to/running.md#the-system).
+    /// Remedy: Set it by hand: see [settings](service.md#the-system).
     WARN RpFilterFailed = "rp-filter-failed",
-    /// This host's [BGP session](../how-to/bgp.md) through a tunnel was aborted, because another
+    /// This host's [BGP session](../sites/bgp.md) through a tunnel was aborted, because another
     /// member has the tunnel's gateway.
     INFO BgpSessionEnded = "bgp-session-ended",
     /// This host's BGP session through a tunnel that another member has cannot be aborted. If the
@@ -216,7 +217,7 @@ evergate_catalog::events! {
     INFO ResolverChanged = "resolver-changed",
     /// The host's resolver could not be configured, or can use none of the servers. A failed
     /// program is run again in 30 s.
-    /// Remedy: Check the [resolver's setup](../how-to/addresses.md#as-a-client).
+    /// Remedy: Check the [resolver's setup](addresses.md#as-a-client).
     WARN ResolverFailed = "resolver-failed",
     /// A policy took effect, from the file or from `ctl config apply`. The line lists the changes.
     INFO PolicyApplied = "policy-applied",
@@ -230,7 +231,7 @@ evergate_catalog::events! {
     /// A child is disabled because the data plane of some member supports none of its proposals,
     /// the WESP that it requires, or its `hw_offload`.
     /// Remedy: Change the child, or that member's [data
-    /// plane](../how-to/data-planes.md#the-kernels-data-plane).
+    /// plane](data-planes.md#the-kernels-data-plane).
     WARN ChildUnsupported = "child-unsupported",
     /// The member has `ca_key`, and has issued its own certificate, because that was missing or had
     /// less than a third of its lifetime left.
@@ -280,13 +281,13 @@ evergate_catalog::events! {
     /// second.
     /// Remedy: Stop the program that uses the port, or choose another port.
     ERROR DaeListenFailed = "dae-listen-failed",
-    /// The member has given up its [privileges](../how-to/running.md#privileges). The fields say
+    /// The member has given up its [privileges](service.md#privileges). The fields say
     /// which capabilities it keeps, whether Landlock and seccomp are in force, and how hooks are
     /// run.
     INFO Confined = "confined",
     /// The kernel or the container lacks Landlock or seccomp. The member runs without that
     /// protection. Remedy: Enable the feature that the line names: see
-    /// [privileges](../how-to/running.md#privileges).
+    /// [privileges](service.md#privileges).
     WARN Unconfined = "unconfined",
     /// A packet to a protected prefix had no Child SA, and was dropped. With `trap`, a Child SA is
     /// set up.

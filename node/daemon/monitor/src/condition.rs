@@ -43,7 +43,7 @@ macro_rules! alert_kinds {
             use evergate_catalog::{Table, prose};
             let mut table = Table::new(["alert", "meaning", "what helps"]);
             $(table.push([format!("`{}`", $name), prose(concat!($($doc),+)), $remedy.into()]);)*
-            table.assert_is_in("how-to/health.md", "alerts");
+            table.assert_is_in("reference/health.md", "alerts");
         }
     };
 }

@@ -1,7 +1,7 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
-    /// A [RADIUS](../how-to/radius.md) server has stopped answering this member.
+    /// A [RADIUS](../people/radius.md) server has stopped answering this member.
     /// Remedy: Check the server, the path to it, and that it knows this member's address and the
     /// shared secret.
     WARN RadiusSilent = "radius-silent",

@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// A new cluster forms only when all members of `cluster.members` run, and `member` does not
@@ -26,11 +26,11 @@ evergate_catalog::events! {
     /// Remedy: If the warning persists, check with `ctl members` that a majority is running.
     WARN MembershipFailed = "membership-failed",
     /// The leader has found that the disk of `member` was [restored from a
-    /// copy](../how-to/cluster.md#restored-and-cloned-members).
+    /// copy](cluster.md#restored-and-cloned-members).
     /// Remedy: Restart that member. It then rejoins.
     WARN MemberRolledBack = "member-rolled-back",
     /// This member's disk was [restored from a
-    /// copy](../how-to/cluster.md#restored-and-cloned-members).
+    /// copy](cluster.md#restored-and-cloned-members).
     /// Remedy: Restart this member. It then rejoins.
     ERROR RolledBack = "rolled-back",
     /// Connections to another member keep failing because of a certificate.
@@ -55,7 +55,7 @@ evergate_catalog::events! {
     /// member reaches both, and stands for election.
     /// Remedy: Check the network between the other two voters.
     WARN LeaderUnheard = "leader-unheard",
-    /// This member is one of [two voters](../how-to/cluster.md#two-members-alone) and is stopping,
+    /// This member is one of [two voters](cluster.md#two-members-alone) and is stopping,
     /// so the other member becomes the only voter.
     INFO VoteGivenUp = "vote-given-up",
     /// This member is one of two voters and is stopping, but could not give up its vote.

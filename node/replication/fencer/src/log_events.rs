@@ -1,7 +1,7 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
-    /// From a [fencer](../how-to/fencer.md): its member has died, the member's addresses were
+    /// From a [fencer](failover.md#the-fencer): its member has died, the member's addresses were
     /// blocked `took_us` later, and the fence proof was sent to `told` addresses of other members.
     /// Remedy: Find out why the member died, and start it again.
     WARN Fenced = "fenced",
@@ -15,7 +15,7 @@ evergate_catalog::events! {
     /// Remedy: Start the member again, or remove the address by hand.
     WARN FenceAddressFailed = "fence-address-failed",
     /// From a fencer: the fencer cannot watch its member, so a takeover would wait for the leases.
-    /// Remedy: Correct the cause that the message gives: see [fencer](../how-to/fencer.md).
+    /// Remedy: Correct the cause that the message gives: see [fencer](failover.md#the-fencer).
     ERROR FencerFailed = "fencer-failed",
     /// With `--restart`: the member has ended, and is started again.
     /// Remedy: Look for the cause in the preceding lines.

@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// The kernel lacks an offload for UDP (GRO or GSO), so throughput is lower.

@@ -1,14 +1,14 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
     /// nf_tables refused the rules that [keep peers
-    /// from](../how-to/data-planes.md#what-peers-cannot-reach) the members' ports and from
+    /// from](data-planes.md#what-peers-cannot-reach) the members' ports and from
     /// link-local addresses.
     /// Remedy: Load the kernel's nf_tables modules and restart the member, or block this traffic in
     /// another firewall.
     WARN ManagementFilterFailed = "management-filter-failed",
     /// nf_tables refused the rules against [cleartext
-    /// leaks](../how-to/data-planes.md#routes-and-failing-closed), so only routes prevent leaks.
+    /// leaks](data-planes.md#routes-and-failing-closed), so only routes prevent leaks.
     /// Remedy: Load the kernel's nf_tables modules, and restart the member.
     WARN LeakFilterFailed = "leak-filter-failed",
     /// The kernel has no nf_tables, so only routes prevent cleartext leaks.
@@ -25,7 +25,7 @@ evergate_catalog::events! {
     WARN SwitchKept = "switch-kept",
     /// Kernel state that another program removed has been restored. Logged at most every ten
     /// seconds.
-    /// Remedy: Configure the [other program](../how-to/data-planes.md#routes-and-failing-closed) to
+    /// Remedy: Configure the [other program](data-planes.md#routes-and-failing-closed) to
     /// leave this state alone.
     WARN KernelRestored = "kernel-restored",
     /// Kernel state that another program changed cannot be restored, for the reason given.

@@ -1,7 +1,7 @@
-//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
+//! The events that this crate logs. They are listed in docs/reference/events.md.
 
 evergate_catalog::events! {
-    /// The [route hook](../how-to/routed.md#a-route-hook) announced or withdrew a gateway.
+    /// The [route hook](route-hooks.md#a-route-hook) announced or withdrew a gateway.
     INFO RouteHook = "route-hook",
     /// The route hook failed or was killed, or its announcement does not hold. The hook is run
     /// again, and the event is logged once until the hook succeeds.

@@ -56,7 +56,7 @@ pub(super) struct EnableArgs {
     /// The domains for which devices ask those servers; Apple's devices ask them for no other name
     #[arg(long, value_delimiter = ',', requires = "dns")]
     domain: Vec<String>,
-    /// Give the devices' packets the member's address, so that no route to the pool is needed
+    /// Give the devices' packets an address of the gateway, so that no route to the pool is needed
     #[arg(long)]
     masquerade: bool,
     /// Keep the users' CA in this directory, and not in the cluster; it is created if missing. You

@@ -12,7 +12,7 @@ use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 
-const MANUAL: &str = include_str!("../../../../../docs/how-to/radius.md");
+const MANUAL: &str = include_str!("../../../../../docs/people/radius.md");
 
 const USERS: &str = r#"
 boss Cleartext-Password := "of the boss"

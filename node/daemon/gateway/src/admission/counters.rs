@@ -21,7 +21,7 @@ macro_rules! ike_drops {
         fn the_reference_of_ike_drops_is_current() {
             let mut table = evergate_catalog::Table::new(["reason", "meaning"]);
             $(table.push([format!("`{}`", $label), evergate_catalog::prose(concat!($($doc),+))]);)*
-            table.assert_is_in("reference/events-and-limits.md", "IKE drops");
+            table.assert_is_in("reference/events.md", "IKE drops");
         }
     };
 }

@@ -47,7 +47,7 @@ table! {
         groups: Vec<Label>,
         /// The rule applies to every user.
         everybody: bool,
-        /// The [sources](../how-to/access-rules.md#whom-a-rule-means) that vouch for these users:
+        /// The [sources](access-rules.md#whom-a-rule-means) that vouch for these users:
         /// `"local"`, `"oidc:NAME"`, `"radius:NAME"` or `"connection:NAME"`. Without any, `users`
         /// and `groups` are the cluster's own, and `everybody` is of every source.
         #[range(items(0..=MAX_AUDIENCE))]

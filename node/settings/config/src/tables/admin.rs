@@ -22,7 +22,7 @@ table! {
         #[absent("that of `[cluster]`")]
         key: Option<Spanned<PathBuf>>,
         /// CRLs in PEM, or one in DER. Their entries are
-        /// [replicated](../how-to/remote-administration.md#revoking-a-certificate). If this key is
+        /// [replicated](administration.md#revoking-a-certificate). If this key is
         /// set, a caller whose issuer has no CRL in the file is refused, and the CRLs of
         /// `[cluster]` count too.
         #[absent("that of `[cluster]`")]

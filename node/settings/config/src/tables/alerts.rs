@@ -10,7 +10,7 @@ use std::{path::PathBuf, time::Duration};
 use toml::Spanned;
 
 table! {
-    /// `[alerts]`: the [webhook](../how-to/health.md#the-webhook) that is told of alerts.
+    /// `[alerts]`: the [webhook](health.md#webhook-messages) that is told of alerts.
     pub(crate) struct AlertsTable {
         /// The HTTPS URL to which alerts are posted. It is treated as a secret.
         webhook: Option<Password>,

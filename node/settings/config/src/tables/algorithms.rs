@@ -16,7 +16,7 @@ use evergate_ike::{
 };
 
 table! {
-    /// `[algorithms]`: the [algorithms](../how-to/algorithms.md) that all connections may use.
+    /// `[algorithms]`: the [algorithms](algorithms.md) that all connections may use.
     pub(crate) struct AlgorithmsTable {
         /// Proposals are narrowed to this profile, and SAs outside it are ended.
         #[default(AlgorithmProfile::None)]

@@ -30,7 +30,7 @@ table! {
         #[range(items(1..=usize::MAX))]
         listen: OneOrMore<SocketAddr>,
         /// Those addresses of `listen` that admit only the IP addresses of members, for [a second
-        /// path](../how-to/cluster.md#a-second-path) on the outer network. No host can join there.
+        /// path](cluster.md#a-second-path) on the outer network. No host can join there.
         members_only: Vec<SocketAddr>,
         /// Certificate of the CA that issued the members' certificates. Relative paths start from
         /// the configuration file's directory.
@@ -40,25 +40,25 @@ table! {
         /// The private key of `cert`.
         key: Spanned<PathBuf>,
         /// The private key of `ca`. A member that has it lets hosts
-        /// [join](../how-to/cluster.md#adding-and-removing-members) with nothing but a token, and
+        /// [join](../operate/members.md) with nothing but a token, and
         /// issues `cert` itself, which must then be in `state_dir`. It founds a cluster
-        /// alone [only once](../how-to/members.md#a-member-that-has-lost-its-state).
+        /// alone [only once](../operate/members.md#a-member-that-has-lost-its-state).
         ca_key: Option<Spanned<PathBuf>>,
         /// CRLs in PEM, or one in DER, with [revoked certificates of
-        /// members](../how-to/cluster.md#revoking-a-certificate) and of callers of the API.
+        /// members](keys.md#revoking-a-members-certificate) and of callers of the API.
         crl: Option<Spanned<PathBuf>>,
         /// The founding members, including this one, at most seven: see below. One is enough, as
         /// others can join it. Set either this or `join`.
         members: Vec<ClusterMemberTable>,
         /// Hosts and ports of any members of an existing cluster to join: see
-        /// [operations](../how-to/cluster.md#adding-and-removing-members).
+        /// [operations](../operate/members.md).
         join: Vec<String>,
         /// A file in which the member keeps the addresses of the other members, so that it finds
-        /// them [without its state](../how-to/members.md#a-member-that-has-lost-its-state). It
+        /// them [without its state](../operate/members.md#a-member-that-has-lost-its-state). It
         /// takes the place of `members` and `join`. Its directory must be writable, and apart from
         /// `state_dir`. It needs `ca_key` or `arbiter`.
         members_file: Option<Spanned<PathBuf>>,
-        /// Makes this member an [arbiter](../how-to/cluster.md#two-members-and-an-arbiter). It
+        /// Makes this member an [arbiter](../operate/members.md#adding-an-arbiter). It
         /// then uses only this table, and `name` and `state_dir` of `[member]`.
         arbiter: bool,
         /// File with the join token, mode 0600; `evergate run --join-token-file` takes precedence.
@@ -84,12 +84,12 @@ table! {
         #[absent(scaled_with(ElectionTiming::default().election_max, "lease"))]
         election_max: Option<Duration>,
         /// Whether the threads that keep leases have real-time priority. `true` also locks the
-        /// memory, and a [refusal](../how-to/cluster.md#choosing-the-lease) is reported. The
+        /// memory, and a [refusal](failover.md#choosing-the-lease) is reported. The
         /// member runs in any case.
         #[absent("where permitted; `true` if `lease` is below its default")]
         realtime: Option<bool>,
         /// Whether an owner whose lease has run out goes on forwarding for established tunnels: see
-        /// [holdover](../how-to/holdover.md).
+        /// [holdover](holdover.md).
         #[default(WithoutQuorum::Forward)]
         without_quorum: WithoutQuorum,
         /// The longest time for which an owner forwards without a lease. The default is the usual
@@ -101,12 +101,12 @@ table! {
         #[default(true)]
         rebalance: bool,
         /// Whether the kernel's connection tracking is replicated for traffic through tunnels, so
-        /// that [connections survive](../how-to/connections.md) a takeover. Give all members the
-        /// same.
+        /// that [connections survive](failover.md#connections-through-a-firewall-or-nat) a
+        /// takeover. Give all members the same.
         #[default(true)]
         conntrack_sync: bool,
         /// Maximum number of other members' Child SAs that this member keeps [ready for a
-        /// takeover](../how-to/cluster.md#warm-standby). Each takes about 3.3 KiB. 0 turns warm
+        /// takeover](failover.md#warm-standby). Each takes about 3.3 KiB. 0 turns warm
         /// standby off.
         #[default(65_536)]
         #[range(numbers(0..=MAX_WARM_STANDBY))]
@@ -120,7 +120,7 @@ table! {
         /// The member's name.
         name: String,
         /// Host and port at which other members reach this member, or one for each
-        /// [path](../how-to/cluster.md#a-second-path), the preferred one first.
+        /// [path](cluster.md#a-second-path), the preferred one first.
         #[range(items(1..=MAX_PATHS))]
         address: OneOrMore<String>,
         /// Whether the member is an arbiter. Fewer than half of the founders may be arbiters.

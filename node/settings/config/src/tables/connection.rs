@@ -38,7 +38,7 @@ table! {
         /// Our outer addresses: an address, a network in CIDR notation or `%any`. Names are not
         /// resolved. When we initiate, the one that the kernel would choose comes first; if the
         /// peer does not answer, up to three others are [tried in
-        /// turn](../how-to/data-planes.md#peers-and-members-that-move).
+        /// turn](data-planes.md#peers-and-members-that-move).
         #[absent("any")]
         local_addrs: Vec<OuterNets>,
         /// The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we
@@ -72,12 +72,12 @@ table! {
         route_all: bool,
         /// With `access_rules`, the names in the peers' certificates or keys are those of the
         /// cluster's own users, and get their groups. Otherwise the connection is a
-        /// [source](../how-to/access-rules.md#whom-a-rule-means) of its own, unless it takes these
+        /// [source](access-rules.md#whom-a-rule-means) of its own, unless it takes these
         /// users' passwords.
         local_users: bool,
-        /// The connection is [meant to be up](../how-to/health.md#sites), whichever end starts it:
-        /// its loss is an alert. If the peer does not bring a child up within a few seconds, this
-        /// end calls it, also after `ctl terminate`. `ctl site add` sets this key.
+        /// The connection is [meant to be up](health.md#tunnels-that-should-be-up), whichever end
+        /// starts it: its loss is an alert. If the peer does not bring a child up within a few
+        /// seconds, this end calls it, also after `ctl terminate`. `ctl site add` sets this key.
         always_up: bool,
         /// End the connection's SAs, and refuse its peers. Its networks stay protected.
         disabled: bool,
@@ -147,7 +147,7 @@ table! {
         #[default(true)]
         message_id_sync: bool,
         /// Exchange tokens with which an end that has lost the SA can [prove it at
-        /// once](../how-to/cluster.md#when-peers-have-sas-that-are-gone) (RFC 6290). After we
+        /// once](cluster.md#when-peers-have-sas-that-are-gone) (RFC 6290). After we
         /// rekey the IKE SA or change our address, a new token costs an exchange: `"yes"` spends it
         /// on peers that sent a token themselves, `"always"` on all. No token is sent in the clear
         /// if every connection has `"no"`.
@@ -189,9 +189,9 @@ table! {
         #[default(PpkIntermediate::default())]
         ppk_intermediate: PpkIntermediate,
         /// Authenticate both IKE_SA_INIT messages if the peer supports it, so that [an
-        /// attacker](threats.md#an-attacker-on-the-path) cannot remove the stronger proposals.
-        /// `"require"` rejects other peers; `ctl sas --json` shows which peers have it. As
-        /// responder, we announce it if any connection for the two addresses does.
+        /// attacker](../internals/threats.md#an-attacker-on-the-path) cannot remove the stronger
+        /// proposals. `"require"` rejects other peers; `ctl sas --json` shows which peers have it.
+        /// As responder, we announce it if any connection for the two addresses does.
         #[default(DowngradePrevention::default())]
         downgrade_prevention: DowngradePrevention,
         /// Number of consecutive setup attempts for `start_action`, `close_action` or `dpd_action`;
@@ -207,7 +207,7 @@ table! {
         #[range(numbers(1..=u16::MAX))]
         tcp_remote_port: u16,
         /// Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see
-        /// [operations](../how-to/data-planes.md#peers-and-members-that-move). `remote_addrs` and
+        /// [operations](data-planes.md#peers-and-members-that-move). `remote_addrs` and
         /// `local_addrs` restrict the new addresses.
         #[default(true)]
         mobike: bool,
@@ -215,7 +215,7 @@ table! {
         /// §3.7).
         #[default(true)]
         return_routability: bool,
-        /// Where new peers are [redirected](../how-to/redirects.md) to (RFC 5685). `"no"`:
+        /// Where new peers are [redirected](redirects.md) to (RFC 5685). `"no"`:
         /// nowhere. `"load"`: to a less loaded gateway. The name of a gateway: there, while it is
         /// available. An address, or a host name with a dot: to another site. Peers that do not
         /// support redirects, or were just redirected, are served where they are.
@@ -236,7 +236,7 @@ table! {
         childless: Childless,
         /// Handling of existing IKE SAs when a peer authenticates again, with the same two
         /// identities on the same virtual gateway (or [on
-        /// another](../how-to/redirects.md#new-peers), with redirects). The same name in a
+        /// another](redirects.md#new-peers), with redirects). The same name in a
         /// connection with different credentials (another CA, other keys) is a different peer, and
         /// gets none of the first one's addresses. `"no"`: keep the old SAs, unless the peer sends
         /// INITIAL_CONTACT, as it does after losing its state; then delete them immediately.
@@ -269,7 +269,7 @@ table! {
         #[range(zero_or(576..=u16::MAX))]
         fragment_size: u16,
         /// Issue, request and use tickets that [resume a
-        /// session](../how-to/running.md#session-resumption) (RFC 5723).
+        /// session](resumption.md) (RFC 5723).
         session_resumption: bool,
         /// Our identity and authentication. Several tables are
         /// [rounds](#multiple-authentication-rounds).

@@ -31,7 +31,7 @@ table! {
     /// `[dataplane]`: packet processing.
     pub struct DataplaneTable {
         /// Data plane: the member process itself, or the kernel's IPsec. See
-        /// [operations](../how-to/data-planes.md#the-kernels-data-plane) for the kernel's
+        /// [operations](data-planes.md#the-kernels-data-plane) for the kernel's
         /// limitations. Cluster members may differ: they then negotiate only features that all
         /// support, and a handover to or from the kernel drops packets that arrive during it.
         #[default(PlaneKind::Userspace)]
@@ -47,12 +47,12 @@ table! {
         mtu: u16,
         /// User space only: number of threads per direction. Packets are distributed by flow on the
         /// inside and by peer on the outside. See
-        /// [operations](../how-to/data-planes.md#workers-of-the-data-plane).
+        /// [operations](data-planes.md#workers-of-the-data-plane).
         #[absent("one for each CPU, at most 16")]
         #[range(numbers(1..=MAX_PLANE_WORKERS))]
         workers: Option<usize>,
         /// User space only: outer Ethernet interfaces on which ESP, plain and in UDP, takes the
-        /// [fast path](../how-to/data-planes.md#the-fast-path) by AF_XDP. That needs much less CPU
+        /// [fast path](data-planes.md#the-fast-path) by AF_XDP. That needs much less CPU
         /// time. The host's firewall does not see these packets.
         #[range(items(0..=MAX_FAST_PATH_DEVICES))]
         fast_path: Vec<String>,
@@ -73,14 +73,14 @@ table! {
         #[default(220)]
         route_table: u32,
         /// Whether protected prefixes stay blocked after a clean shutdown. After a kill they always
-        /// do. See [operations](../how-to/data-planes.md#routes-and-failing-closed).
+        /// do. See [operations](data-planes.md#routes-and-failing-closed).
         #[default(true)]
         keep_closed: bool,
         /// Give packets out of tunnels an address of their gateway, or else of this host, where the
-        /// network [has no route back](../how-to/containers.md#masquerading) to the peers.
+        /// network [has no route back](containers.md#masquerading) to the peers.
         masquerade: bool,
         /// Sources within tunnels that [may
-        /// reach](../how-to/data-planes.md#what-peers-cannot-reach) the members' API, metrics and
+        /// reach](data-planes.md#what-peers-cannot-reach) the members' API, metrics and
         /// health ports. With any, the answers of the API and the metrics follow the routes into
         /// tunnels. The cluster port stays closed.
         management_from: Vec<IpNet>,

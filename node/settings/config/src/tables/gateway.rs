@@ -25,15 +25,15 @@ table! {
         outer: Spanned<Vec<IpNet>>,
         /// Addresses that the protected network routes to.
         inner: Vec<IpNet>,
-        /// Whether all members [hold the outer addresses](../how-to/scaling-out.md) at once, behind
-        /// ECMP routers or a load balancer. Several shared gateways may then have the same `outer`,
-        /// each a /32 or /128. Needs the data plane `userspace` on all members.
+        /// Whether all members [hold the outer addresses](../operate/scaling-out.md) at once,
+        /// behind ECMP routers or a load balancer. Several shared gateways may then have the same
+        /// `outer`, each a /32 or /128. Needs the data plane `userspace` on all members.
         shared: bool,
-        /// Set if a [load balancer](../how-to/containers.md#behind-a-load-balancer) has the outer
+        /// Set if a [load balancer](containers.md#behind-a-load-balancer) has the outer
         /// addresses, and delivers their UDP ports 500 and 4500 to other ports of the active
         /// member. `outer` is then one /32, one /128 or both.
         forwarded: Option<ForwardedTable>,
-        /// A [route hook](../how-to/routed.md#a-route-hook), which the serving member runs with
+        /// A [route hook](route-hooks.md#a-route-hook), which the serving member runs with
         /// `announce`, `check` or `withdraw` as the last argument: an absolute path, and arguments.
         /// There is no shell.
         hook: Option<Spanned<String>>,

@@ -35,7 +35,7 @@ table! {
         #[range(numbers(1..=u32::MAX))]
         table: u32,
         /// Packets to `routes` and `blackholes` leave only through tunnels, [whatever the routing
-        /// tables say](../how-to/route-based.md#what-stays-and-what-leaks). Needs nf_tables.
+        /// tables say](route-based.md#what-stays-and-what-leaks). Needs nf_tables.
         exclusive: bool,
     }
 }

@@ -28,19 +28,19 @@ table! {
         /// Name of this member, unique in the cluster.
         name: String,
         /// Directory for durable state, created if missing. Never share it with another process or
-        /// restore it from a copy: see [operations](../how-to/running.md#backups).
+        /// restore it from a copy: see [operations](cluster.md#restored-and-cloned-members).
         #[default("/var/lib/evergate".into())]
         state_dir: PathBuf,
         /// File with the cluster key, which seals the durable state. During [a
-        /// rotation](../how-to/running.md#the-cluster-key) its second line holds the previous key.
-        /// Mode 0600 or stricter, or [shared by root](../how-to/containers.md#user-and-files) with
+        /// rotation](../operate/keys.md) its second line holds the previous key.
+        /// Mode 0600 or stricter, or [shared by root](containers.md#user-and-files) with
         /// a group.
         #[default("/etc/evergate/cluster.key".into())]
         key_file: PathBuf,
         /// Unix socket of the administration API, mode 0600.
         #[default("/run/evergate/admin.sock".into())]
         admin_socket: PathBuf,
-        /// TCP address for gRPC and HTTP [health checks](../how-to/containers.md#health-checks), in
+        /// TCP address for gRPC and HTTP [health checks](containers.md#health-checks), in
         /// plain text and open to anyone who can reach it.
         health_listen: Option<SocketAddr>,
         /// UDP port for IKE. Must differ from `nat_port`.
@@ -50,7 +50,7 @@ table! {
         #[default(4500)]
         nat_port: u16,
         /// Accept peers over TCP (RFC 9329): see
-        /// [operations](../how-to/data-planes.md#peers-that-can-only-use-tcp). Must be the same on
+        /// [operations](data-planes.md#peers-that-can-only-use-tcp). Must be the same on
         /// all members.
         listen_tcp: bool,
         /// TCP port to listen on for peers.
@@ -66,24 +66,24 @@ table! {
         /// Interface for the inner addresses of virtual gateways.
         #[absent("the one with an address in the same network, or else `lo` for a /32 or /128")]
         inner_interface: Option<String>,
-        /// How the [DNS servers that peers give us](../how-to/addresses.md#as-a-client) reach this
+        /// How the [DNS servers that peers give us](addresses.md#as-a-client) reach this
         /// host's resolver.
         #[default(ResolverKind::Auto)]
         resolver: ResolverKind,
         /// Whether this member runs the policy's `updown` programs and route hooks, and [what they
-        /// may do](../how-to/running.md#what-a-script-may-do). `"auto"` is `"confined"` if the
+        /// may do](updown.md#what-a-script-may-do). `"auto"` is `"confined"` if the
         /// policy names any when the member starts, and `"off"` otherwise.
         #[default(HookMode::Auto)]
         hooks: HookMode,
         /// Directories that confined hooks may write to, beside the temporary ones and `/var/log`.
         hook_dirs: Vec<PathBuf>,
         /// Routers or hosts on the inner side, whose route and next hop are
-        /// [checked](../how-to/cluster.md#when-a-link-fails) like those of peers. Give all members
+        /// [checked](failover.md#when-a-link-fails) like those of peers. Give all members
         /// the same list.
         #[range(items(0..=MAX_INNER_PROBES))]
         inner_probes: Vec<IpAddr>,
         /// How far a cluster member checks its path to the peers, to decide [which member
-        /// serves](../how-to/cluster.md#when-a-link-fails). Each level includes the checks of the
+        /// serves](failover.md#when-a-link-fails). Each level includes the checks of the
         /// levels before it.
         #[default(UplinkCheck::Neighbour)]
         uplink_check: UplinkCheck,
@@ -92,7 +92,7 @@ table! {
         #[default(String::new())]
         zone: String,
         /// This member's relative share of the virtual gateways, and of the peers that are [spread
-        /// by load](../how-to/cluster.md#spreading-the-load).
+        /// by load](cluster.md#spreading-the-load).
         #[default(MemberPlacement::DEFAULT_WEIGHT)]
         #[range(numbers(1..=MAX_WEIGHT))]
         weight: u32,

@@ -51,7 +51,7 @@ table! {
         #[range(numbers(1..=100))]
         max_devices: u16,
         /// A new device cannot log in before an administrator has
-        /// [approved](../how-to/portal.md#approving-devices) it.
+        /// [approved](../people/sso.md#approve-new-devices) it.
         approve_devices: bool,
         /// When a device connects: when the person switches the VPN on, when a name in one of the
         /// pools' domains is looked up, or whenever the device has a network.

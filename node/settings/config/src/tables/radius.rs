@@ -55,12 +55,12 @@ table! {
         /// The addresses to send from: the first of a server's family that the member has.
         #[absent("as the routes choose")]
         source_addrs: Vec<IpAddr>,
-        /// Set for [RADIUS over TLS](../how-to/radius.md#reaching-the-servers) (RadSec).
+        /// Set for [RADIUS over TLS](radius.md#reaching-the-servers) (RadSec).
         tls: Option<TlsTable>,
         /// The attributes of an Access-Accept that name the user's groups.
         #[default(vec![GroupAttribute::FilterId])]
         group_attributes: Vec<GroupAttribute>,
-        /// The [EAP methods that are relayed](../how-to/radius.md#methods-and-names), the
+        /// The [EAP methods that are relayed](radius.md#methods-and-names), the
         /// preferred one first: `mschapv2`, `tls`, `peap`, `ttls`, `fast`, `teap`, `pwd`, `sim`,
         /// `aka`, `aka-prime`.
         #[default(Tracked::unset(vec![EapType::MSCHAPV2, EapType::TLS]))]

@@ -37,7 +37,7 @@ table! {
         /// Maximum number of handshakes that are traced in a second. Takeovers are always traced.
         #[default(10)]
         handshake_traces_per_second: u32,
-        /// The file of the [flow log](../how-to/telemetry.md#flow-logs), such as
+        /// The file of the [flow log](telemetry.md#flow-logs), such as
         /// `"/var/log/evergate/flows.json"`. The member may write to the file's whole directory.
         flow_log: Option<PathBuf>,
     }

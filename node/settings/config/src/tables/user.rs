@@ -32,12 +32,12 @@ table! {
         nt_hash: Option<Spanned<Password>>,
         /// The user's groups. Each must be in `remote.groups` of a connection, or in `groups` of a
         /// pool, an access rule or a quota. Losing one [never gives more
-        /// access](../how-to/remote-access.md#taking-away-never-gives-more).
+        /// access](remote-access.md#taking-away-never-gives-more).
         groups: Vec<String>,
         /// Fixed virtual addresses, one per family.
         addresses: Vec<IpAddr>,
         /// The user is disconnected, and [cannot log in in any
-        /// way](../how-to/remote-access.md#offboarding). Removing the table has the same effect.
+        /// way](../people/offboarding.md). Removing the table has the same effect.
         disabled: bool,
     }
 }

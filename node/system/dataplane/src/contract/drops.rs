@@ -22,7 +22,7 @@ macro_rules! drop_reasons {
         fn the_reference_of_packet_drops_is_current() {
             let mut table = evergate_catalog::Table::new(["reason", "meaning"]);
             $(table.push([format!("`{}`", $label), evergate_catalog::prose(concat!($($doc),+))]);)*
-            table.assert_is_in("reference/events-and-limits.md", "packet drops");
+            table.assert_is_in("reference/events.md", "packet drops");
         }
     };
 }
@@ -41,16 +41,16 @@ drop_reasons! {
     TooBig = "too_big",
     /// Outbound: not a whole IP packet.
     MalformedInner = "malformed_inner",
-    /// Outbound: [transport mode](../how-to/data-planes.md#transport-mode) cannot carry the packet,
+    /// Outbound: [transport mode](data-planes.md#transport-mode) cannot carry the packet,
     /// because it has options or extension headers for routers (RFC 4303 §3.1.1).
     NotTransportable = "not_transportable",
-    /// The [fragments](../how-to/data-planes.md#routes-and-failing-closed) of an inner packet were
+    /// The [fragments](data-planes.md#routes-and-failing-closed) of an inner packet were
     /// needed together, but some did not arrive in time, or they overlap. Counted when the next
-    /// fragment arrives. Also counts a fragment of [IP-TFS](../how-to/iptfs.md#loss-and-reordering)
+    /// fragment arrives. Also counts a fragment of [IP-TFS](iptfs-and-wesp.md#loss-and-reordering)
     /// that was given up.
     Reassembly = "reassembly",
     /// Outbound: the route to a peer leads into its own
-    /// [interface](../how-to/route-based.md#what-stays-and-what-leaks).
+    /// [interface](route-based.md#what-stays-and-what-leaks).
     Loop = "loop",
     /// Outbound: the kernel rejected the packet, or the link is slower than the traffic.
     SendFailed = "send_failed",
@@ -59,7 +59,7 @@ drop_reasons! {
     /// Outbound: the TCP send queue is full, because the path or the peer is too slow.
     TcpFull = "tcp_full",
     /// Outbound: more traffic is offered than the
-    /// [constant rate](../how-to/iptfs.md#a-constant-size-and-rate) of the Child SA carries.
+    /// [constant rate](iptfs-and-wesp.md#a-constant-size-and-rate) of the Child SA carries.
     IptfsQueueFull = "iptfs_queue_full",
     /// Inbound: the kernel's receive buffer overflowed because a worker is overloaded. The kernel
     /// also counts datagrams with a bad checksum here, and counts joined datagrams (GRO) as one.
@@ -68,8 +68,8 @@ drop_reasons! {
     UnknownSpi = "unknown_spi",
     /// Inbound: too short for ESP.
     MalformedOuter = "malformed_outer",
-    /// Inbound: a [WESP](../how-to/wesp.md) header is missing, unexpected, or does not match the
-    /// packet (RFC 5840 §2).
+    /// Inbound: a [WESP](iptfs-and-wesp.md#wesp-and-aes-gmac) header is missing, unexpected, or
+    /// does not match the packet (RFC 5840 §2).
     WespMismatch = "wesp_mismatch",
     /// Inbound: received before, or left of the window.
     Replay = "replay",
@@ -79,13 +79,13 @@ drop_reasons! {
     MalformedPayload = "malformed_payload",
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
-    /// In either direction: no [access rule](../how-to/access-rules.md) allows the packet. The
+    /// In either direction: no [access rule](../people/access-rules.md) allows the packet. The
     /// kernel's data plane counts this and the next reason only in its nftables table.
     AccessDenied = "access_denied",
     /// In either direction: beyond the rate of the user's quota.
     OverRate = "over_rate",
     /// Inbound: bound for a member's cluster, API, metrics or health port, which [peers cannot
-    /// reach](../how-to/data-planes.md#what-peers-cannot-reach).
+    /// reach](data-planes.md#what-peers-cannot-reach).
     MemberPort = "member_port",
     /// Inbound: bound for a link-local address or a cloud's metadata service.
     LinkLocal = "link_local",
@@ -100,7 +100,7 @@ drop_reasons! {
     /// The packet was queued for a handover that failed or had already finished.
     HandoverFailed = "handover_failed",
     /// Packets for another member arrived faster than they could be
-    /// [relayed](../how-to/scaling-out.md).
+    /// [relayed](../operate/scaling-out.md).
     RelayFull = "relay_full",
     /// The packet's gateway had no owner for three seconds, or the owner could not be reached.
     RelayFailed = "relay_failed",

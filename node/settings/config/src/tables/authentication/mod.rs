@@ -39,7 +39,7 @@ table! {
         /// How we authenticate: `"psk"`, [a kind of signature](#signatures) such as `"pubkey"`,
         /// `"eap-mschapv2"`, `"eap-tls"` or `"eap"`. `"eap"` is either method, as far as there is a
         /// password or a certificate. On a gateway, EAP here means that the gateway signs nothing
-        /// ([EAP-only](../how-to/remote-access.md#eap-only)).
+        /// ([EAP-only](remote-access.md#eap-only)).
         #[absent("`\"pubkey\"` with `acme`, `certs` or `pubkeys`, else `\"psk\"`")]
         auth: Option<AuthSetting>,
         /// Our [identity](#identities). The certificate should contain it, or peers will reject the
@@ -79,7 +79,7 @@ table! {
         /// How the peer authenticates: `"psk"`, [a kind of signature](#signatures) such as
         /// `"pubkey"`, `"eap-mschapv2"`, `"eap-tls"`, `"eap-dynamic"` or `"eap-radius"`. One side
         /// may have a pre-shared key, and the other a certificate.
-        /// [EAP](../how-to/remote-access.md) is the last round. `"eap-dynamic"` offers a password,
+        /// [EAP](remote-access.md) is the last round. `"eap-dynamic"` offers a password,
         /// and EAP-TLS if there are `cacerts` or `certs`.
         #[absent("`\"pubkey\"` with `certs`, `cacerts` or `pubkeys`, else `\"psk\"`")]
         auth: Option<AuthSetting>,
@@ -102,7 +102,7 @@ table! {
         /// Accepted [raw public keys](#raw-public-keys) of the peer.
         #[range(items(0..=MAX_PUBKEYS))]
         pubkeys: Vec<Spanned<PathBuf>>,
-        /// Look the peer's key up [in DNS](../how-to/keys-in-dns.md), under its identity, and
+        /// Look the peer's key up [in DNS](certificates.md#keys-in-dns), under its identity, and
         /// accept nothing else. Needs `id`, and implies `auth = "pubkey"`.
         ipseckey: bool,
         /// Files of DNSKEY records at which DNSSEC validation for `ipseckey` begins.

@@ -62,9 +62,9 @@ table! {
         /// `"transport"`: omit the inner IP header if both ends agree and the Child SA is between
         /// their outer addresses (which is what `dynamic` means without virtual addresses);
         /// otherwise use tunnel mode. See [Transport mode](#transport-mode). `"iptfs"`: a tunnel
-        /// with [IP-TFS](../how-to/iptfs.md) if the peer agrees. `"pass"`: a bypass policy instead
-        /// of a Child SA. Packets from any source to its `remote_ts` follow the host's own routes,
-        /// even if another child's `remote_ts` covers them.
+        /// with [IP-TFS](iptfs-and-wesp.md#ip-tfs) if the peer agrees. `"pass"`: a bypass policy
+        /// instead of a Child SA. Packets from any source to its `remote_ts` follow the host's own
+        /// routes, even if another child's `remote_ts` covers them.
         #[default(Tracked::unset(Mode::Tunnel))]
         mode: Tracked<Mode>,
         /// Send outer packets of one size at this constant rate, from `"10kbit"` to `"10Gbit"`,
@@ -137,7 +137,7 @@ table! {
         inactivity: Tracked<Duration>,
         /// `"start"`: initiate. `"trap"`: initiate on the first matching packet; packets are
         /// dropped until the SA is up. In both cases, if the peer narrows the selectors, [further
-        /// Child SAs](../how-to/peer-compatibility.md#one-pair-of-networks-for-each-child-sa)
+        /// Child SAs](peers.md#one-pair-of-networks-for-each-child-sa)
         /// follow. Requires a single address or a name in `remote_addrs`, except for [a
         /// mesh](#a-mesh-of-hosts). Failed attempts are retried after 1 s, doubling up to 60 s,
         /// with jitter of a quarter either way.
@@ -151,9 +151,9 @@ table! {
         /// when the peer proves that it has lost the SA (`crash_detection`).
         #[absent("as `start_action`")]
         dpd_action: Option<Spanned<DpdAction>>,
-        /// Ask for and grant [Wrapped ESP](../how-to/wesp.md) (RFC 5840). `"yes"` uses ESP if the
-        /// peer declines, or a member has the data plane `xfrm`; with `"require"` there is no Child
-        /// SA then.
+        /// Ask for and grant [Wrapped ESP](iptfs-and-wesp.md#wesp-and-aes-gmac) (RFC 5840). `"yes"`
+        /// uses ESP if the peer declines, or a member has the data plane `xfrm`; with `"require"`
+        /// there is no Child SA then.
         #[default(Tracked::unset(Wesp::default()))]
         wesp: Tracked<Wesp>,
         /// Size of the anti-replay window in packets. 0 accepts replayed packets, which an anycast
@@ -162,13 +162,13 @@ table! {
         #[default(Tracked::unset(1024))]
         #[range(zero_or(64..=4096))]
         replay_window: Tracked<u32>,
-        /// Makes the child [route-based](../how-to/route-based.md): it carries what is routed into
+        /// Makes the child [route-based](../sites/bgp.md): it carries what is routed into
         /// this one of `[interfaces]`, and no routes are made for `remote_ts`.
         interface: Option<Spanned<String>>,
-        /// [Source NAT](../how-to/nat.md#source-nat): networks of ours, each with the address in
+        /// [Source NAT](../sites/nat.md#source-nat): networks of ours, each with the address in
         /// `local_ts` that the peer sees in its place: `{ "10.0.0.0/16" = "172.31.0.1" }`.
         snat: Named<Spanned<IpAddr>>,
-        /// [One-to-one NAT](../how-to/nat.md#overlapping-networks): networks of ours, each with the
+        /// [One-to-one NAT](../sites/nat.md#overlapping-networks): networks of ours, each with the
         /// prefix of the same length in `local_ts` that the peer sees in its place: `{
         /// "10.0.0.0/24" = "172.31.1.0/24" }`.
         netmap: Named<Spanned<IpNet>>,
@@ -177,7 +177,7 @@ table! {
         #[default(0)]
         priority: u32,
         /// If the peer agrees, negotiate [a Child SA for each
-        /// CPU](../how-to/data-planes.md#child-sas-for-each-cpu) (RFC 9611), so that its traffic
+        /// CPU](data-planes.md#child-sas-for-each-cpu) (RFC 9611), so that its traffic
         /// can use all of them.
         per_cpu_sas: bool,
         /// Maximum number of per-CPU Child SAs for the same selectors, besides the fallback SA. We
@@ -217,12 +217,12 @@ table! {
         /// Offload encryption and decryption to the NIC that has our outer address. `"auto"`: if
         /// supported. `"crypto"` (or `"yes"`): required, or the Child SA fails (`plane-refused`).
         /// Needs `xfrm`; `"auto"` has no effect in user space. See
-        /// [operations](../how-to/data-planes.md#the-kernels-data-plane).
+        /// [operations](data-planes.md#the-kernels-data-plane).
         #[default(Tracked::unset(HwOffload::default()))]
         hw_offload: Tracked<HwOffload>,
         /// Program to run when a Child SA goes up or down: an absolute path, and arguments. Blanks
         /// separate arguments and quotes protect them, but there is no shell. See
-        /// [operations](../how-to/running.md#updown-scripts).
+        /// [operations](updown.md).
         updown: Option<Spanned<String>>,
     }
 }

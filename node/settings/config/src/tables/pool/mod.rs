@@ -61,7 +61,7 @@ table! {
         /// excluded. `"10.99.0.100/24"` begins at .100.
         #[absent("required without `dhcp`")]
         addrs: Option<Spanned<PoolRange>>,
-        /// [DHCP servers](../how-to/addresses.md#addresses-from-dhcp) that lease the addresses, in
+        /// [DHCP servers](addresses.md#addresses-from-dhcp) that lease the addresses, in
         /// place of `addrs`.
         dhcp: Option<DhcpTable>,
         /// Addresses that only one peer gets, by its identity: `{ "dave.example.org" = "10.99.0.7"
@@ -93,18 +93,18 @@ table! {
         /// Further attributes of the configuration payload, by their number: `{ 28672 = ["Welcome"]
         /// }`. Each value is an address, a network, `0x` and hexadecimal digits, or a text.
         attributes: Named<Vec<AttributeValue>>,
-        /// [Answer](../how-to/addresses.md#proxy-arp-and-ndp) ARP requests and neighbour
+        /// [Answer](addresses.md#proxy-arp-and-ndp) ARP requests and neighbour
         /// solicitations for leased addresses.
         proxy_arp: bool,
-        /// [Masquerade](../how-to/addresses.md#masquerading) packets from the pool's addresses
+        /// [Masquerade](addresses.md#masquerading) packets from the pool's addresses
         /// with an address of the peer's gateway, or else of the member.
         masquerade: bool,
         /// Whether the peers of this pool and those of any pool [reach each
-        /// other](../how-to/addresses.md#between-clients), where their selectors allow it.
+        /// other](addresses.md#between-clients), where their selectors allow it.
         #[default(true)]
         client_to_client: bool,
         /// Answer DHCPINFORM in the tunnel, which gives [Windows its
-        /// routes](../how-to/addresses.md#routes-for-windows). IPv4 only.
+        /// routes](addresses.md#routes-for-windows). IPv4 only.
         dhcp_inform: bool,
     }
 }
