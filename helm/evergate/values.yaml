@@ -1,5 +1,5 @@
-# The guide to these values is docs/start/kubernetes.md. Only `image.repository` and `gateways` must be
-# set.
+# The guide to these values is docs/start/kubernetes.md. Only `image.repository` and `gateways` must
+# be set.
 
 image:
   # Where the nodes find the image: see docs/reference/kubernetes.md.

@@ -39,7 +39,7 @@ pub(super) const GOOGLE: Vendor = Vendor {
     is_tried: false,
     instructions: "The HA VPN gateway comes first, and its interface 0 gives the peer's address. \
         Set GATEWAY to its name and ROUTER to that of a Cloud Router, and run the commands in a \
-        shell. HA VPN has no static routes: run a BGP daemon on this side, as AS 65000.",
+        shell. HA VPN has no static routes: run a BGP daemon on this side, as AS 65001.",
     write: google,
 };
 
@@ -82,7 +82,7 @@ fn aws(t: &Tunnel) -> Written {
     });
     let is_static = link.is_none();
     let mut text = format!(
-        r#"# aws ec2 create-customer-gateway --type ipsec.1 --public-ip {address} --bgp-asn 65000
+        r#"# aws ec2 create-customer-gateway --type ipsec.1 --public-ip {address} --bgp-asn 65001
 # aws ec2 create-vpn-connection --type ipsec.1 --options StaticRoutesOnly={is_static} \
 #     --customer-gateway-id "$CUSTOMER_GATEWAY" --vpn-gateway-id "$VPN_GATEWAY"
 "#
@@ -158,7 +158,7 @@ gcloud compute vpn-tunnels create {name} --vpn-gateway "$GATEWAY" --interface 0 
 gcloud compute routers add-interface "$ROUTER" --interface-name {name} --vpn-tunnel {name} \
     --ip-address {theirs} --mask-length 30
 gcloud compute routers add-bgp-peer "$ROUTER" --peer-name {name} --interface {name} \
-    --peer-ip-address {ours} --peer-asn 65000
+    --peer-ip-address {ours} --peer-asn 65001
 "#
     ))
 }

@@ -51,7 +51,7 @@ table! {
         /// others can join it. Set either this or `join`.
         members: Vec<ClusterMemberTable>,
         /// Hosts and ports of any members of an existing cluster to join: see
-        /// [operations](../operate/members.md).
+        /// [members](../operate/members.md).
         join: Vec<String>,
         /// A file in which the member keeps the addresses of the other members, so that it finds
         /// them [without its state](../operate/members.md#a-member-that-has-lost-its-state). It

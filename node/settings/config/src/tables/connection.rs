@@ -207,7 +207,7 @@ table! {
         #[range(numbers(1..=u16::MAX))]
         tcp_remote_port: u16,
         /// Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see
-        /// [operations](data-planes.md#peers-and-members-that-move). `remote_addrs` and
+        /// [data planes](data-planes.md#peers-and-members-that-move). `remote_addrs` and
         /// `local_addrs` restrict the new addresses.
         #[default(true)]
         mobike: bool,

@@ -31,7 +31,7 @@ table! {
     /// `[dataplane]`: packet processing.
     pub struct DataplaneTable {
         /// Data plane: the member process itself, or the kernel's IPsec. See
-        /// [operations](data-planes.md#the-kernels-data-plane) for the kernel's
+        /// [data planes](data-planes.md#the-kernels-data-plane) for the kernel's
         /// limitations. Cluster members may differ: they then negotiate only features that all
         /// support, and a handover to or from the kernel drops packets that arrive during it.
         #[default(PlaneKind::Userspace)]
@@ -47,7 +47,7 @@ table! {
         mtu: u16,
         /// User space only: number of threads per direction. Packets are distributed by flow on the
         /// inside and by peer on the outside. See
-        /// [operations](data-planes.md#workers-of-the-data-plane).
+        /// [data planes](data-planes.md#workers-of-the-data-plane).
         #[absent("one for each CPU, at most 16")]
         #[range(numbers(1..=MAX_PLANE_WORKERS))]
         workers: Option<usize>,
@@ -73,7 +73,7 @@ table! {
         #[default(220)]
         route_table: u32,
         /// Whether protected prefixes stay blocked after a clean shutdown. After a kill they always
-        /// do. See [operations](data-planes.md#routes-and-failing-closed).
+        /// do. See [data planes](data-planes.md#routes-and-failing-closed).
         #[default(true)]
         keep_closed: bool,
         /// Give packets out of tunnels an address of their gateway, or else of this host, where the

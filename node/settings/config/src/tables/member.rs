@@ -28,7 +28,7 @@ table! {
         /// Name of this member, unique in the cluster.
         name: String,
         /// Directory for durable state, created if missing. Never share it with another process or
-        /// restore it from a copy: see [operations](cluster.md#restored-and-cloned-members).
+        /// restore it from a copy: see [restored members](cluster.md#restored-and-cloned-members).
         #[default("/var/lib/evergate".into())]
         state_dir: PathBuf,
         /// File with the cluster key, which seals the durable state. During [a
@@ -50,7 +50,7 @@ table! {
         #[default(4500)]
         nat_port: u16,
         /// Accept peers over TCP (RFC 9329): see
-        /// [operations](data-planes.md#peers-that-can-only-use-tcp). Must be the same on
+        /// [data planes](data-planes.md#peers-that-can-only-use-tcp). Must be the same on
         /// all members.
         listen_tcp: bool,
         /// TCP port to listen on for peers.

@@ -217,12 +217,12 @@ table! {
         /// Offload encryption and decryption to the NIC that has our outer address. `"auto"`: if
         /// supported. `"crypto"` (or `"yes"`): required, or the Child SA fails (`plane-refused`).
         /// Needs `xfrm`; `"auto"` has no effect in user space. See
-        /// [operations](data-planes.md#the-kernels-data-plane).
+        /// [data planes](data-planes.md#the-kernels-data-plane).
         #[default(Tracked::unset(HwOffload::default()))]
         hw_offload: Tracked<HwOffload>,
         /// Program to run when a Child SA goes up or down: an absolute path, and arguments. Blanks
         /// separate arguments and quotes protect them, but there is no shell. See
-        /// [operations](updown.md).
+        /// [updown scripts](updown.md).
         updown: Option<Spanned<String>>,
     }
 }
