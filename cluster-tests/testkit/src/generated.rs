@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use std::{env, fs, path::Path};
 
-/// Checks that a file has this text, or writes it if `EVERGATE_REWRITE` is set. `path` begins at the
-/// root of the repository.
+/// Checks that a file has this text, or writes it if `EVERGATE_REWRITE` is set. `path` begins at
+/// the root of the repository.
 ///
 /// # Errors
 /// If the file is outdated, or cannot be written.

@@ -171,10 +171,10 @@ fn restores_keep_the_records_within_their_limits() {
         file: "\x1b/".repeat(2 * crate::MAX_NAME),
         ..state.backups()[0].clone()
     };
-    for _ in 0..crate::limits::MAX_BACKUPS_PER_KEY {
+    for _ in 0..MAX_BACKUPS_PER_KEY {
         state = state.restored_from(&own);
     }
-    assert_eq!(state.backups().len(), crate::limits::MAX_BACKUPS_PER_KEY);
+    assert_eq!(state.backups().len(), MAX_BACKUPS_PER_KEY);
     assert_eq!(state.unlisted_backups(own.key), 1);
     assert_eq!(state.backups()[0].file, "/".repeat(crate::MAX_NAME));
 }
