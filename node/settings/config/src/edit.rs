@@ -8,7 +8,7 @@
 use crate::{
     NamedFiles, PolicyTable, Problem, Severity, Sources,
     exporter::Exporter,
-    parse_sent, review,
+    parse_sent, parse_table, review,
     schema::{Defaults, Shape},
     stored::{StoredValues, is_reference},
     tree,
@@ -420,7 +420,7 @@ fn set(
 
 /// Splits a dotted key of TOML, such as `fixed."a.example"`, into its names.
 pub fn parse_key(key: &str) -> Option<Vec<String>> {
-    let mut value = Value::Table(format!("{key} = 0").parse().ok()?);
+    let mut value = Value::Table(parse_table(&format!("{key} = 0")).ok()?);
     let mut path = Vec::new();
     while let Value::Table(table) = value {
         let mut entries = table.into_iter();

@@ -26,6 +26,7 @@
 //! ```
 
 mod advice;
+mod bounds;
 pub mod changes;
 mod document;
 pub mod edit;
@@ -53,6 +54,7 @@ mod tree;
 mod validator;
 mod values;
 
+pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
 pub use files::NamedFiles;
 pub use policy_tables::{PolicyTable, PresentTables, UnknownTable, export_connection};

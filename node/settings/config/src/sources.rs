@@ -6,8 +6,9 @@
 //!
 //! The texts are laid end to end, so that one byte offset names a file and a place in it.
 
-use crate::{ConfigLoadError, Problem, Severity, advice, problem::Place, tree};
+use crate::{ConfigLoadError, Problem, Severity, advice, bounds, problem::Place, tree};
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, Read},
     ops::Range,
@@ -80,7 +81,7 @@ impl Sources {
         let shown = path.display().to_string();
         let mut reader = SourceReader {
             directory: directory_of(path),
-            seen: Vec::from_iter(path.canonicalize()),
+            seen: BTreeSet::from_iter(path.canonicalize()),
             bytes: 0,
             included: Vec::new(),
             paths: Some(Vec::new()),
@@ -123,7 +124,7 @@ struct SourceReader<'a> {
     /// The directory of the main file.
     directory: &'a Path,
     /// The canonical paths of the files read so far.
-    seen: Vec<PathBuf>,
+    seen: BTreeSet<PathBuf>,
     bytes: usize,
     included: Vec<IncludedFile>,
     paths: IncludePaths,
@@ -188,10 +189,9 @@ impl SourceReader<'_> {
         if let Some(paths) = &mut self.paths {
             paths.push(path.clone());
         }
-        if self.seen.contains(&canonical) {
+        if !self.seen.insert(canonical) {
             return Ok(None);
         }
-        self.seen.push(canonical);
         let text = fs::File::open(&path).and_then(|file| self.text(file));
         text.map(Some).map_err(unreadable)
     }
@@ -270,6 +270,10 @@ impl<'a> Source<'a> {
     }
 
     fn parse(&self) -> Result<DeTable<'a>, Problem> {
+        bounds::check(self.text).map_err(|excess| {
+            let place = self.place(excess.offset);
+            place.problem(Severity::Error, excess.message)
+        })?;
         let parsed = DeTable::parse(self.text).map(Spanned::into_inner);
         parsed.map_err(|error| {
             let place = self.place(error.span().unwrap_or_default().start);

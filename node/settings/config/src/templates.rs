@@ -9,10 +9,10 @@ use crate::{
     suggestion::nearest,
     tree::{self, Node},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use toml::{
     Spanned,
-    de::{DeTable, DeValue},
+    de::{DeString, DeTable, DeValue},
 };
 
 /// The table of templates.
@@ -36,12 +36,12 @@ pub(crate) fn resolve(
         None => DeTable::new(),
         Some(node) => as_table(&node, map)?.clone(),
     };
+    check_amount(document, &templates, map)?;
     let mut resolver = Resolver {
         templates: &templates,
         map,
         chain: Vec::new(),
         used: BTreeSet::new(),
-        values: 0,
     };
     resolver.each_of(document, "connections")?;
     let names = templates.keys();
@@ -54,14 +54,84 @@ pub(crate) fn resolve(
     Ok(warnings.collect())
 }
 
+fn too_much() -> String {
+    format!("too much is inherited, expected up to {MAX_DEPTH} levels and {MAX_VALUES} values")
+}
+
+/// Refuses a document that would inherit too many values, without copying any.
+fn check_amount(
+    document: &DeTable<'_>,
+    templates: &DeTable<'_>,
+    map: &SourceMap<'_>,
+) -> Result<(), Problem> {
+    let mut amounts = Amounts {
+        templates,
+        known: HashMap::new(),
+    };
+    let mut total: usize = 0;
+    for (name, connection) in tables_below(document, "connections") {
+        total = total.saturating_add(amounts.inherited_by(connection, 0));
+        if total > MAX_VALUES {
+            return Err(map.error(name.span(), too_much()));
+        }
+    }
+    Ok(())
+}
+
+fn tables_below<'t, 'a>(
+    parent: &'t DeTable<'a>,
+    key: &str,
+) -> impl Iterator<Item = (&'t Spanned<DeString<'a>>, &'t DeTable<'a>)> + use<'t, 'a> {
+    let entries = parent.get(key).and_then(|node| node.get_ref().as_table());
+    let entries = entries.into_iter().flatten();
+    entries.filter_map(|(name, node)| Some((name, node.get_ref().as_table()?)))
+}
+
+/// Counts the values that the [`Resolver`] will copy. That reports missing templates and cycles.
+struct Amounts<'r, 'a> {
+    templates: &'r DeTable<'a>,
+    /// The values of templates, with those that they inherit.
+    known: HashMap<String, usize>,
+}
+
+impl Amounts<'_, '_> {
+    fn inherited_by(&mut self, table: &DeTable<'_>, level: usize) -> usize {
+        let mut total: usize = 0;
+        for (_, child) in tables_below(table, "children") {
+            total = total.saturating_add(self.inherited_by(child, level));
+        }
+        for name in table.get(INHERIT).and_then(tree::texts).unwrap_or_default() {
+            total = total.saturating_add(self.of_template(name.into_inner(), level));
+        }
+        total
+    }
+
+    fn of_template(&mut self, name: String, level: usize) -> usize {
+        let Some(node) = self.templates.get(name.as_str()) else {
+            return 0;
+        };
+        if let Some(known) = self.known.get(&name) {
+            return *known;
+        }
+        if level == MAX_DEPTH {
+            return usize::MAX;
+        }
+        // This ends a cycle.
+        self.known.insert(name.clone(), 0);
+        let table = node.get_ref().as_table();
+        let inherited = table.map_or(0, |table| self.inherited_by(table, level + 1));
+        let amount = size(node).saturating_add(inherited);
+        self.known.insert(name, amount);
+        amount
+    }
+}
+
 struct Resolver<'r, 'a> {
     templates: &'r DeTable<'a>,
     map: &'r SourceMap<'r>,
     /// The templates that are being resolved, outermost first.
     chain: Vec<String>,
     used: BTreeSet<String>,
-    /// The number of values inherited so far.
-    values: usize,
 }
 
 impl<'a> Resolver<'_, 'a> {
@@ -110,11 +180,8 @@ impl<'a> Resolver<'_, 'a> {
         if self.chain.contains(wanted) {
             return wrong(format!("template {wanted:?} inherits from itself"));
         }
-        self.values += size(node);
-        if self.chain.len() == MAX_DEPTH || self.values > MAX_VALUES {
-            return wrong(format!(
-                "too much is inherited, expected up to {MAX_DEPTH} levels and {MAX_VALUES} values"
-            ));
+        if self.chain.len() == MAX_DEPTH {
+            return wrong(too_much());
         }
         as_table(node, map).cloned()
     }

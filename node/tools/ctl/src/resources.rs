@@ -246,11 +246,8 @@ pub(super) async fn tables(
 
 /// Parses settings. The error does not quote the line, which may hold a secret.
 fn parse(text: &str, source: &str) -> Result<Table, CtlError> {
-    text.parse().map_err(|error: toml::de::Error| {
-        let before = error.span().and_then(|span| text.get(..span.start));
-        let line = before.unwrap_or_default().matches('\n').count() + 1;
-        CtlError::Refused(format!("{source}:{line}: {}", error.message()))
-    })
+    evergate_config::parse_table(text)
+        .map_err(|error| CtlError::Refused(format!("{source}:{}: {}", error.line, error.message)))
 }
 
 /// Reads a file, or standard input for `-`.

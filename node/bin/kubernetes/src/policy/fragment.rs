@@ -4,7 +4,7 @@ use crate::resources::{
     SecretKeyRef, TLS_SECRET, VpnAuthoritySpec, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec,
     settings::{FieldError, to_entry},
 };
-use evergate_config::{PolicyTable, TEMPLATES};
+use evergate_config::{SyntaxError, parse_table, PolicyTable, TEMPLATES};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::name_of,
@@ -52,8 +52,8 @@ impl fmt::Display for SecretFile {
 /// The reason why an object yields no fragment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FragmentError {
-    #[error("line {line}: {message}")]
-    Syntax { line: usize, message: String },
+    #[error(transparent)]
+    Syntax(#[from] SyntaxError),
     #[error("{0:?} is not a table of the policy, expected one of {all}", all = Vec::from_iter(tables()).join(", "))]
     UnknownTable(String),
     #[error("{0:?} is not a key of a Secret, expected secrets/NAME/KEY")]
@@ -104,14 +104,7 @@ pub(super) struct Fragment {
 impl Fragment {
     /// Reads a document in the format of the configuration file.
     pub(super) fn parse(text: &str) -> Result<Self, FragmentError> {
-        // The parser's own rendering quotes the line, which may hold a secret.
-        let document: Table = text.parse().map_err(|error: toml::de::Error| {
-            let before = error.span().and_then(|span| text.get(..span.start));
-            FragmentError::Syntax {
-                line: before.unwrap_or_default().matches('\n').count() + 1,
-                message: error.message().to_owned(),
-            }
-        })?;
+        let document = parse_table(text)?;
         let mut fragment = Self::default();
         for (table, entries) in document {
             let known = tables().find(|known| *known == table);

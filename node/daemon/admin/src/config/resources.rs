@@ -5,6 +5,7 @@ use evergate_api::{AdminError, blocking, search::Search, walk};
 use evergate_config::{
     PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
+    parse_table,
     schema::Defaults,
 };
 use evergate_gateway::clock::calendar;
@@ -23,6 +24,9 @@ evergate_catalog::limits! {
     /// Attempts to change a resource while other members commit other changes of the policy. Each
     /// attempt that fails lets another change succeed.
     const MAX_EDIT_ATTEMPTS: usize = 32;
+
+    /// Bytes of the settings of one resource in a request. An entry must fit into a log entry.
+    const MAX_SETTINGS: usize = 4 << 20;
 }
 
 fn table_of(kind: &str) -> Result<PolicyTable, AdminError> {
@@ -118,11 +122,13 @@ pub(crate) async fn get(
 /// Parses the settings of a request. The errors show no value, since any may be a secret.
 pub(super) fn parse(settings: Option<Settings>) -> Result<Option<toml::Table>, AdminError> {
     let parsed = settings.and_then(|s| s.text).map(|text| match text {
-        Text::Toml(text) => text.parse().map_err(|error: toml::de::Error| {
-            let before = error.span().and_then(|span| text.get(..span.start));
-            let line = before.unwrap_or_default().matches('\n').count() + 1;
-            AdminError::field("settings.toml", format!("line {line}: {}", error.message()))
-        }),
+        Text::Toml(text) | Text::Json(text) if text.len() > MAX_SETTINGS => Err(AdminError::field(
+            "settings",
+            format!("expected up to {MAX_SETTINGS} bytes"),
+        )),
+        Text::Toml(text) => {
+            parse_table(&text).map_err(|error| AdminError::field("settings.toml", error))
+        }
         Text::Json(text) => serde_json::from_str(&text).map_err(|error| {
             let place = format!("line {}, column {}", error.line(), error.column());
             AdminError::field(

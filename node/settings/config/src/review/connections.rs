@@ -68,9 +68,18 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 
 /// Finds an earlier connection that shadows this one.
 fn shadowing<'a>(policy: &'a Policy, connection: &'a Connection) -> Option<&'a Connection> {
-    let rivals = policy.connections.for_peers_of(connection);
-    let mut earlier = rivals.take_while(|c| policy.connections.precedes(&c.name, &connection.name));
-    earlier.find(|c| shadows(c, connection))
+    let all = &policy.connections;
+    let first_among = |rivals: &mut dyn Iterator<Item = &'a Connection>| {
+        let mut earlier = rivals.take_while(|c| all.precedes(&c.name, &connection.name));
+        earlier.find(|c| shadows(c, connection))
+    };
+    let id = &connection.remote_id;
+    if id.exact().is_some() || *id == IdPattern::Any || !connection.remote_addrs.is_empty() {
+        return first_among(&mut all.for_peers_of(connection));
+    }
+    // Its peers would lead to all connections with a pattern, of which only two kinds contain it.
+    first_among(&mut all.with_remote_id(&IdPattern::Any))
+        .or_else(|| first_among(&mut all.with_remote_id(id)))
 }
 
 /// Whether an initiating peer that may use `later` always gets `earlier` instead. False if that
