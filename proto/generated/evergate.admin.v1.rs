@@ -2529,7 +2529,8 @@ pub struct ApplyConfigRequest {
     /// Report the changes without applying them.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Apply even if the document removes virtual gateways that have IKE SAs.
+    /// Apply even if this ends tunnels that the document does not name, as by leaving their connection
+    /// out, or removes a virtual gateway that has IKE SAs.
     #[prost(bool, tag = "5")]
     pub force: bool,
     /// The files that the document includes, in order. A member never follows `include` for a caller:
@@ -2622,6 +2623,9 @@ pub struct ApplyConfigResponse {
     /// Unix epoch.
     #[prost(uint64, optional, tag = "7")]
     pub confirm_by_ms: ::core::option::Option<u64>,
+    /// The effects on people and networks, at most one of each kind.
+    #[prost(message, repeated, tag = "8")]
+    pub effects: ::prost::alloc::vec::Vec<PolicyEffect>,
 }
 impl ::prost::Name for ApplyConfigResponse {
     const NAME: &'static str = "ApplyConfigResponse";
@@ -2631,6 +2635,32 @@ impl ::prost::Name for ApplyConfigResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/evergate.admin.v1.ApplyConfigResponse".into()
+    }
+}
+/// An effect that a change of the policy has beside the SAs that it ends.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PolicyEffect {
+    /// The kind of effect.
+    #[prost(enumeration = "PolicyEffectKind", tag = "1")]
+    pub kind: i32,
+    /// The first ten users or networks that it concerns.
+    #[prost(string, repeated, tag = "2")]
+    pub subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of all of them.
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    /// The effect in words, as ctl and the console show it.
+    #[prost(string, tag = "4")]
+    pub text: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PolicyEffect {
+    const NAME: &'static str = "PolicyEffect";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.PolicyEffect".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.PolicyEffect".into()
     }
 }
 /// An SA that a policy does not admit.
@@ -4825,7 +4855,11 @@ impl ::prost::Name for Algorithms {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReloadCredentialsRequest {}
+pub struct ReloadCredentialsRequest {
+    /// As in ApplyConfigRequest, for the file of a standalone member.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
 impl ::prost::Name for ReloadCredentialsRequest {
     const NAME: &'static str = "ReloadCredentialsRequest";
     const PACKAGE: &'static str = "evergate.admin.v1";
@@ -5168,7 +5202,8 @@ pub struct ChangeOptions {
     /// Report the changes without applying them.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
-    /// Apply even if this removes a virtual gateway that has IKE SAs.
+    /// Apply even if this ends tunnels of other connections, or removes a virtual gateway that has IKE
+    /// SAs.
     #[prost(bool, tag = "3")]
     pub force: bool,
     /// As in ApplyConfigRequest.
@@ -5879,7 +5914,7 @@ pub struct RollBackConfigRequest {
     /// Report the changes without applying them.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
-    /// Apply even if the rollback removes virtual gateways that have IKE SAs.
+    /// Apply even if the rollback ends tunnels, or removes virtual gateways that have IKE SAs.
     #[prost(bool, tag = "4")]
     pub force: bool,
     /// As in ApplyConfigRequest.
@@ -6220,6 +6255,47 @@ impl ChildSaState {
             "CHILD_SA_STATE_STANDBY" => Some(Self::Standby),
             "CHILD_SA_STATE_LIVE" => Some(Self::Live),
             "CHILD_SA_STATE_REPLACED" => Some(Self::Replaced),
+            _ => None,
+        }
+    }
+}
+/// The kinds of PolicyEffect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PolicyEffectKind {
+    /// Never sent.
+    Unspecified = 0,
+    /// These users reach less than before.
+    AccessLost = 1,
+    /// These users reach more than before.
+    AccessGained = 2,
+    /// Packets to these networks are not kept in tunnels any more.
+    Unprotected = 3,
+    /// Packets to these networks are routed into tunnels from now on.
+    Captured = 4,
+}
+impl PolicyEffectKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "POLICY_EFFECT_KIND_UNSPECIFIED",
+            Self::AccessLost => "POLICY_EFFECT_KIND_ACCESS_LOST",
+            Self::AccessGained => "POLICY_EFFECT_KIND_ACCESS_GAINED",
+            Self::Unprotected => "POLICY_EFFECT_KIND_UNPROTECTED",
+            Self::Captured => "POLICY_EFFECT_KIND_CAPTURED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "POLICY_EFFECT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "POLICY_EFFECT_KIND_ACCESS_LOST" => Some(Self::AccessLost),
+            "POLICY_EFFECT_KIND_ACCESS_GAINED" => Some(Self::AccessGained),
+            "POLICY_EFFECT_KIND_UNPROTECTED" => Some(Self::Unprotected),
+            "POLICY_EFFECT_KIND_CAPTURED" => Some(Self::Captured),
             _ => None,
         }
     }

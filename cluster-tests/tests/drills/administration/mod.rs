@@ -3,6 +3,7 @@
 mod api;
 pub(crate) mod console;
 mod documents;
+mod door;
 mod events;
 mod hooks;
 mod manual;

@@ -42,7 +42,10 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     let in_group = format!("{pool}\n{user}\n{group}");
     duo.member.reconfigure(&user, &in_group)?;
     let said = apply(&duo, &[])?;
-    ensure!(said.contains("applied") && !said.contains("lose"), "{said}");
+    ensure!(
+        said.contains("applied") && !said.contains("access"),
+        "{said}"
+    );
     until(secs(20), "the SA is judged", || {
         Ok(duo.member.log()?.contains("sas-rechecked"))
     })?;

@@ -57,7 +57,9 @@ fn a_branch_comes_and_goes_with_its_file() -> Result<()> {
     apply()?;
     peer.initiate("c1", "c1")?;
     fs::remove_file(&branch)?;
-    let said = apply()?;
+    let refusal = format!("{:#}", apply().expect_err("the tunnel is up"));
+    assert!(refusal.contains("use --force"), "{refusal}");
+    let said = hub.ctl(&["config", "apply", "--force", &main.display().to_string()])?;
     assert!(said.contains("removes connection \"one\""), "{said}");
     lab.passed();
     Ok(())

@@ -65,15 +65,16 @@ fn sas_that_belong_to_nothing_are_listed_and_closed() -> Result<()> {
     duo.agree(1)?;
     let narrower = without_ipv6(setup.gateway.clone()).toml();
     let removed = narrower.replace("connections.c1", "connections.other");
-    for (document, listed, left) in [
-        (narrower, "that its child \"c1\" does not allow", 1),
-        (removed, "the SA's connection is not configured", 0),
+    let forced = &["--force"][..];
+    for (document, options, listed, left) in [
+        (narrower, &[][..], "that its child \"c1\" does not allow", 1),
+        (removed, forced, "the SA's connection is not configured", 0),
     ] {
         let before = duo.spis()?;
         let said = apply(&duo, &document, &["--dry-run"])?;
         ensure!(said.contains(listed), "{said}");
         duo.keeps(&before)?;
-        let said = apply(&duo, &document, &[])?;
+        let said = apply(&duo, &document, options)?;
         ensure!(said.contains(listed), "{said}");
         until(secs(20), "the SAs are closed", || {
             let now = Spis::of(&duo.peer.sas()?);

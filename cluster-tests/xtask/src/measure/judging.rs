@@ -108,7 +108,7 @@ fn replace_keys(member: &Member, ids: &[String]) -> Result<()> {
         text += "secret = 'a key that this peer does not have'\n";
     }
     std::fs::write(&path, text)?;
-    let said = member.ctl(&["config", "apply", &path.display().to_string()])?;
+    let said = member.ctl(&["config", "apply", "--force", &path.display().to_string()])?;
     ensure!(said.contains(" being ended"), "{said}");
     Ok(())
 }

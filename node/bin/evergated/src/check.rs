@@ -1,6 +1,7 @@
 //! `evergate check`.
 
 use evergate_admin::check::{check_host, wrong_credentials};
+use evergate_changes::faults_of;
 use evergate_config::{Config, ConfigLoadError, Sources, parse_local, render, review};
 use evergate_gateway::clock::calendar;
 use evergate_process::daemon::CheckArgs;
@@ -71,6 +72,14 @@ fn judge(config: &Config, path: &str) -> (String, ExitCode) {
     let warnings = review::warnings(config, &config.policy, calendar());
     if !warnings.is_empty() {
         lines.push(render(path, &warnings));
+    }
+    let faults = faults_of(&config.policy);
+    if !faults.is_empty() {
+        lines.extend(faults.iter().map(|fault| match fault.located_in(config) {
+            Some(problem) => render(path, &[problem]),
+            None => format!("{path}: error: {}", fault.text),
+        }));
+        return (lines.join("\n"), ExitCode::FAILURE);
     }
     if let (Some(member), Some(cluster)) = (&config.member, &config.cluster) {
         if let Some(wrong) = wrong_credentials(cluster, &member.name) {

@@ -1,7 +1,7 @@
 //! The algorithms that the policy may name, and the tunnels that an algorithm profile refuses.
 
-use crate::losses::{self, MAX_LOSSES, PIECE};
 use evergate_api::{AdminError, blocking, walk};
+use evergate_changes::effects::{self, MAX_LOSSES};
 use evergate_config::profile_conflicts;
 use evergate_ike::{
     policy::Policy,
@@ -13,6 +13,9 @@ use evergate_proto::admin::{
     self, CheckAlgorithmProfileRequest, CheckAlgorithmProfileResponse, ListAlgorithmsResponse,
     LostAccess, RefusedConnection,
 };
+
+/// Records judged between two turns of other tasks.
+const PIECE: usize = 64;
 
 /// Answers ListAlgorithms.
 pub(crate) fn list(profile: AlgorithmProfile) -> ListAlgorithmsResponse {
@@ -59,7 +62,7 @@ pub(crate) async fn check(
         }
         tokio::task::yield_now().await;
     }
-    losses::sort(&mut response.refused);
+    effects::sort(&mut response.refused);
     let conflicts = blocking(move || profile_conflicts(&policy, profile)).await?;
     response.connection_count = conflicts.len() as u64;
     let conflicts = conflicts.into_iter().take(MAX_LOSSES);
@@ -75,11 +78,11 @@ fn refusal(record: &Record, policy: &Policy, profile: AlgorithmProfile) -> Optio
     let sa = record.phase.established()?;
     let connection = policy.connection(&record.connection)?;
     if let Err(objection) = profile.check_ike_sa(sa, connection) {
-        return losses::describe(record, None, &objection);
+        return effects::describe(record, None, &objection);
     }
     sa.children.iter().find_map(|child| {
         let objection = profile.check_child_sa(child.suite).err()?;
-        losses::describe(record, Some(child.spi_in), &objection)
+        effects::describe(record, Some(child.spi_in), &objection)
     })
 }
 

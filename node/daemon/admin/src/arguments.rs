@@ -122,7 +122,7 @@ arguments! {
     DeclareCompromiseRequest: member, force;
     RedirectRequest: connection, identity, gateways, percent, to, ikes;
     RekeyRequest: target, reauth;
-    ReloadCredentialsRequest: ;
+    ReloadCredentialsRequest: force;
     RemoveDeviceRequest: login;
     RemoveMemberRequest: name, force;
     RemoveSiteRequest: name, options;

@@ -29,7 +29,6 @@ mod listing;
 mod log_events;
 mod log_filter;
 mod lookup;
-mod losses;
 mod members;
 mod observed;
 mod operations;

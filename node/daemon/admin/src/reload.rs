@@ -38,18 +38,19 @@ impl Reloader {
         }
     }
 
-    /// Reloads at every SIGHUP.
+    /// Reloads at every SIGHUP. Its sender would not learn of a refusal, and would take a peer that
+    /// was removed from the file for gone, so the file is forced as at a start.
     pub(crate) async fn on_hangup(self: Arc<Self>) {
         loop {
             self.signals.hangup.notified().await;
-            if let Err(error) = self.reload().await {
+            if let Err(error) = self.reload(true).await {
                 log!(ReloadFailed, "{error}");
             }
         }
     }
 
     /// Reloads everything that can be reloaded, and returns a sentence about the policy.
-    pub(crate) async fn reload(&self) -> Result<String, AdminError> {
+    pub(crate) async fn reload(&self, force: bool) -> Result<String, AdminError> {
         let _turn = self.turn.lock().await;
         self.signals.credentials.notify_one();
         self.node.credentials.refresh_revocations().await;
@@ -58,7 +59,7 @@ impl Reloader {
             reloaded = tls.reload();
             tls.share_revocations(&self.node);
         }
-        let said = self.follow_file().await?;
+        let said = self.follow_file(force).await?;
         reloaded.map_err(|e| {
             AdminError::Refused(format!(
                 "{said}, but the TLS files of the API stay as they were: {e:#}"
@@ -67,11 +68,11 @@ impl Reloader {
         Ok(said)
     }
 
-    async fn follow_file(&self) -> Result<String, AdminError> {
+    async fn follow_file(&self, force: bool) -> Result<String, AdminError> {
         let kept = |why: &str| AdminError::Refused(format!("the policy stays as it was: {why}"));
         let config = own_file(self.doctor.environment.as_ref()).await;
         let config = config.map_err(|why| kept(&why))?;
-        let reloaded = policy_file::reload(&self.node, &config).await;
+        let reloaded = policy_file::reload(&self.node, &config, force).await;
         reloaded.map_err(|error| kept(&format!("{error:#}")))
     }
 }

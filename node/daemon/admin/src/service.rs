@@ -164,8 +164,8 @@ impl AdminService {
         self.conclude_change(done, is_dry_run).await
     }
 
-    async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
-        let mut policy = self.reloader.reload().await?;
+    async fn reload(&self, force: bool) -> Result<ReloadCredentialsResponse, AdminError> {
+        let mut policy = self.reloader.reload(force).await?;
         // The files may revoke a certificate.
         if let Some(owner) = unheard::unconfirmed(&self.node, |_| true).await.first() {
             policy += &format!("; warning: {owner}");
@@ -926,7 +926,8 @@ impl Admin for AdminService {
         &self,
         request: Request<ReloadCredentialsRequest>,
     ) -> Reply<ReloadCredentialsResponse> {
-        self.audited(request, |_, _| self.reload()).await
+        self.audited(request, |_, asked| self.reload(asked.force))
+            .await
     }
 
     async fn list_blocked(&self, _: Request<ListBlockedRequest>) -> Reply<ListBlockedResponse> {

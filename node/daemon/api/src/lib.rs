@@ -4,6 +4,7 @@
 
 pub mod background;
 pub mod browser;
+pub mod changes;
 pub mod error;
 pub mod search;
 pub mod secrets;

@@ -4,13 +4,15 @@
 //! standalone member follows its file: on a reload, and at a start if the file has changed since
 //! the policy last did. Each version that comes from a file is in the audit log.
 
-use crate::{
-    policy::{ApplyError, check_algorithms, check_interfaces, check_sharing, propose, stage},
-    running::RunningMember,
-};
+use crate::{policy, running::RunningMember};
 use anyhow::{Context, ensure};
 use aws_lc_rs::digest;
+use evergate_api::{
+    AdminError,
+    changes::{ChangeError, admit, commit},
+};
 use evergate_catalog::log;
+use evergate_changes::{Admitted, Change, Origin, Refused};
 use evergate_cluster::Replica;
 use evergate_config::{
     Config, FileStamps, MemberTable, PresentTables,
@@ -19,11 +21,12 @@ use evergate_config::{
 };
 use evergate_files::{Readers, write_anew};
 use evergate_gateway::clock::calendar;
-use evergate_ike::policy::{DEFAULT_GATEWAY, Policy};
-use evergate_model::GatewayId;
-use evergate_state::{
-    AuditEntry, AuditResult, Command, PolicyProposal, Refusal, STAGING_TIMEOUT, State,
+use evergate_ike::{
+    certificate::KnownCrls,
+    policy::{DEFAULT_GATEWAY, Policy},
 };
+use evergate_model::GatewayId;
+use evergate_state::{AuditEntry, AuditResult, Command, Refusal, STAGING_TIMEOUT, State};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path, sync::Arc};
 
@@ -126,28 +129,36 @@ pub(crate) async fn at_start(
     let has_changed = has_changed(config, member);
     let follows = config.cluster.is_none() && has_changed;
     loop {
-        let version = replica.read(State::policy_version);
+        let (version, present) = versioned(replica);
         if version != 0 && !follows {
             break;
         }
-        match commit(replica, config, member, version, "start").await {
-            Ok(_) => return note(config, member),
+        let policy = resulting(config, member, &present);
+        if version != 0 && policy == *present {
+            return note(config, member);
+        }
+        let refused = match start_with(replica, (config, member), (version, present), policy).await
+        {
+            Ok(()) => return note(config, member),
+            Err(ChangeError::Refused(refused)) => refused,
+            Err(error) => return Err(error).context("cannot apply the policy of the file"),
+        };
+        match refused {
             // Another member was faster.
-            Err(ApplyError::Refused(Refusal::StalePolicy { .. })) => {}
+            Refused::State(Refusal::StalePolicy { .. }) => {}
             // Another member is committing its file, or an earlier process has died doing so.
-            Err(ApplyError::Refused(Refusal::PolicyBeingStaged | Refusal::StagingAbandoned)) => {
+            Refused::State(Refusal::PolicyBeingStaged | Refusal::StagingAbandoned) => {
                 tokio::time::sleep(STAGING_TIMEOUT / 10).await;
             }
-            // The member must run for an operator to finalise its upgrade.
-            Err(
-                error @ (ApplyError::NoInterface { .. }
-                | ApplyError::NotYet(_)
-                | ApplyError::NoRelay { .. }),
-            ) => {
-                log!(PolicyKept, version, "the file is not applied: {error}");
+            // A member that has a policy goes on with it. Any member must run for an operator to
+            // finalise its upgrade.
+            _ if version != 0
+                || matches!(refused, Refused::NotYet(_) | Refused::NoRelay { .. }) =>
+            {
+                log!(PolicyKept, version, "the file is not applied: {refused}");
                 return Ok(());
             }
-            Err(error) => return Err(error).context("cannot apply the policy of the file"),
+            _ => return Err(refused).context("cannot apply the policy of the file"),
         }
     }
     found_cluster(replica, config, member).await?;
@@ -164,7 +175,7 @@ async fn found_cluster(
     config: &Config,
     member: &MemberTable,
 ) -> anyhow::Result<()> {
-    let (version, present) = replica.read(|s| (s.policy_version(), Arc::clone(s.policy())));
+    let (version, present) = versioned(replica);
     let is_founder = config.cluster.as_ref().is_some_and(|c| c.join.is_empty());
     if !is_founder || !present.gateways.is_empty() {
         return Ok(());
@@ -178,10 +189,8 @@ async fn found_cluster(
         gateways: config.policy.gateways.clone(),
         ..Policy::clone(&present)
     };
-    let founded = replace(replica, (config, member), (version, policy), "start").await;
-    founded
-        .map(drop)
-        .context("cannot apply the gateways of the file")
+    let founded = start_with(replica, (config, member), (version, present), policy).await;
+    founded.context("cannot apply the gateways of the file")
 }
 
 /// Logs a warning if the file differs from the policy in force.
@@ -205,25 +214,30 @@ fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news
 }
 
 /// Applies the file of a running standalone member; in a cluster, takes its renewed certificates
-/// and compares the rest. Returns a sentence that describes the result.
+/// and compares the rest. Returns a sentence that describes the result. With `force`, the file may
+/// end tunnels that it does not name.
 ///
 /// # Errors
 /// If the policy is refused, the log fails or the state directory cannot be written.
-pub async fn reload(node: &RunningMember, config: &Config) -> anyhow::Result<String> {
+pub async fn reload(node: &RunningMember, config: &Config, force: bool) -> anyhow::Result<String> {
     let member = config.member.as_ref();
     let member = member.filter(|member| member.state_dir == node.state_dir);
     let member = member.context("the file has no [member] table, or another state_dir")?;
     let replica = &node.replica;
-    let (version, is_clustered) =
-        replica.read(|state| (state.policy_version(), !state.policy().gateways.is_empty()));
+    let (version, present) = node.versioned_policy();
+    let put_in_force = async |policy| {
+        let before = (version, Arc::clone(&present));
+        let change = Change::whole(before, policy, Origin::Reload, &author(member));
+        let admitted = policy::admit(node, Change { force, ..change }).await?;
+        record(replica, (config, member), &admitted, "reload").await
+    };
     // The file may have lost its [cluster] since the start.
-    if is_clustered || config.cluster.is_some() {
-        let present = replica.read(|state| Arc::clone(state.policy()));
+    if !present.gateways.is_empty() || config.cluster.is_some() {
         let result = match renewed(&present, &config.policy, calendar()) {
-            Some(policy) => {
-                let done = replace(replica, (config, member), (version, policy), "reload").await?;
-                format!("renewed certificates in policy {done}")
-            }
+            Some(policy) => format!(
+                "renewed certificates in policy {}",
+                put_in_force(policy).await?
+            ),
             None => format!("policy version {version} unchanged"),
         };
         let present = replica.read(|state| Arc::clone(state.policy()));
@@ -239,61 +253,63 @@ pub async fn reload(node: &RunningMember, config: &Config) -> anyhow::Result<Str
         };
         return Ok(format!("{result}{advice}"));
     }
-    let done = commit(replica, config, member, version, "reload").await?;
-    let policy = replica.read(|state| Arc::clone(state.policy()));
-    node.gateways.adopt_policy(&policy).await;
-    note(config, member)?;
-    Ok(match done {
-        Some(done) => format!("applied policy {done}"),
-        None => format!("policy version {version} unchanged"),
-    })
-}
-
-/// Replaces this version of the policy by that of the file, and describes the new one. Returns
-/// `None` if they are the same.
-async fn commit(
-    replica: &Replica,
-    config: &Config,
-    member: &MemberTable,
-    version: u64,
-    occasion: &str,
-) -> Result<Option<String>, ApplyError> {
-    let present = replica.read(|state| Arc::clone(state.policy()));
     let policy = resulting(config, member, &present);
-    if version != 0 && policy == *present {
-        return Ok(None);
-    }
-    let done = replace(replica, (config, member), (version, policy), occasion);
-    done.await.map(Some)
+    let result = match version != 0 && policy == *present {
+        true => format!("policy version {version} unchanged"),
+        false => format!("applied policy {}", put_in_force(policy).await?),
+    };
+    node.gateways.adopt_policy(&node.policy()).await;
+    note(config, member)?;
+    Ok(result)
 }
 
-/// Replaces this version of the policy in the name of the file, and describes the new one.
-async fn replace(
+fn versioned(replica: &Replica) -> (u64, Arc<Policy>) {
+    replica.read(|state| (state.policy_version(), Arc::clone(state.policy())))
+}
+
+fn author(member: &MemberTable) -> String {
+    format!("the file of {}", member.name)
+}
+
+/// Replaces a version of the policy while the member starts.
+async fn start_with(
     replica: &Replica,
     (config, member): (&Config, &MemberTable),
-    (version, policy): (u64, Policy),
+    before: (u64, Arc<Policy>),
+    policy: Policy,
+) -> Result<(), ChangeError> {
+    let change = Change::whole(before, policy, Origin::Start, &author(member));
+    let admitted = admit(replica, change, KnownCrls::default()).await?;
+    let recorded = record(replica, (config, member), &admitted, "start").await;
+    recorded.map(drop)
+}
+
+/// Commits a change in the name of the file, and describes the new version with its effects.
+async fn record(
+    replica: &Replica,
+    (config, member): (&Config, &MemberTable),
+    admitted: &Admitted,
     occasion: &str,
-) -> Result<String, ApplyError> {
-    check_interfaces(&policy)?;
-    check_algorithms(&policy)?;
-    replica.read(|state| check_sharing(&policy, state))?;
-    let present = replica.read(|state| Arc::clone(state.policy()));
-    let mut changes = changes::describe(&changes::between(&present, &policy));
+) -> Result<String, ChangeError> {
+    let review = admitted.review();
+    let mut changes = changes::describe(&review.changes);
     if replica.read(|state| state.policy_trial().is_some()) {
         changes += "; cancels the rollback of the version before it";
     }
-    let mut entry = audit_entry(replica, config, member, version, occasion);
-    let proposal = PolicyProposal {
-        expected: version,
-        before: present,
-        after: Arc::new(policy),
-        author: entry.caller.clone(),
-        confirm_within: None,
-    };
-    let last = stage(replica, proposal).await?;
+    let effects = review.effects.iter().map(|effect| &effect.text);
+    for sentence in effects.chain(&review.warnings) {
+        changes += &format!("; {sentence}");
+    }
+    let mut entry = audit_entry(
+        replica,
+        config,
+        member,
+        admitted.replaced_version(),
+        occasion,
+    );
     // Both go into one log entry, so that a crash cannot leave a version without its audit record.
-    propose(replica, vec![last, Command::Audit(Arc::new(entry.clone()))]).await?;
-    let version = version + 1;
+    let begun = Command::Audit(Arc::new(entry.clone()));
+    let version = commit(replica, admitted, Some(begun)).await?;
     let done = format!("version {version}: {changes}");
     log!(
         PolicyApplied,
@@ -308,7 +324,7 @@ async fn replace(
     // Before the first entry, the cluster had no time.
     entry.at = replica.read(State::clock);
     let ended = replica.propose(vec![Command::Audit(Arc::new(entry))]).await;
-    ended.map_err(|error| ApplyError::Log(error.to_string()))?;
+    ended.map_err(|error| AdminError::Unavailable(error.to_string()))?;
     Ok(done)
 }
 
@@ -326,7 +342,7 @@ fn audit_entry(
         id: u128::from(version),
         at: replica.read(State::clock),
         member: member.name.clone(),
-        caller: format!("the file of {}", member.name),
+        caller: author(member),
         role: String::new(),
         from: occasion.to_owned(),
         request_id: String::new(),

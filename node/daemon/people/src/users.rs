@@ -1,18 +1,22 @@
 //! The users of the cluster. Users of the policy are listed here too, but can be changed only in
 //! the policy.
 
-use evergate_api::{AdminError, commit, search::Search, walk};
-use evergate_config::{review, unknown_group};
+use evergate_api::{AdminError, changes, commit, search::Search, walk};
+use evergate_changes::{Change, Origin, Servers};
+use evergate_config::unknown_group;
 use evergate_handle::MemberHandle;
-use evergate_ike::policy::{AccessShift, Policy, User, groups_in, is_device_name, user_name};
+use evergate_ike::{
+    certificate::KnownCrls,
+    policy::{Policy, User, groups_in, is_device_name, user_name},
+};
 use evergate_model::{Secret, UnixMillis};
 use evergate_proto::admin::{
     self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
     UpdateUserRequest,
 };
-use evergate_state::{Bar, Command, PolicyProposal, RecordCommand, State};
+use evergate_state::{Bar, Command, RecordCommand, State};
 use futures::{Stream, StreamExt, future::ready, stream};
-use std::{net::IpAddr, pin::pin, sync::Arc};
+use std::{net::IpAddr, pin::pin};
 use zeroize::Zeroizing;
 
 /// Longest password in UTF-16 code units (RFC 2759 §8.3).
@@ -21,9 +25,6 @@ const MAX_PASSWORD: usize = 256;
 evergate_catalog::limits! {
     /// Shortest password that the API accepts, in characters. Guessing is slowed down, not stopped.
     const MIN_PASSWORD: usize = 8;
-
-    /// Suspended users that the warning of `config apply` names. `ctl user list` shows all.
-    const MAX_NAMED: usize = 20;
 
     /// Groups of a user that the API adds, and bytes in the name of a group. They are part of each
     /// of the user's SAs.
@@ -133,24 +134,15 @@ fn is_configured(node: &MemberHandle, name: &str) -> bool {
 
 /// For a controller that must keep a user out while it cannot make a whole valid document.
 async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::User, AdminError> {
-    let read = |state: &State| (state.policy_version(), Arc::clone(state.policy()));
-    let (expected, before) = node.replica.read(read);
+    let (version, before) = node.versioned_policy();
     let unknown = || AdminError::NotFound(format!("the policy has no user {name:?}"));
     let mut policy = Policy::clone(&before);
     let user = policy.users.get_mut(name).ok_or_else(unknown)?;
     user.disabled = true;
     let user = user.clone();
-    let proposal = PolicyProposal {
-        expected,
-        before,
-        after: Arc::new(policy),
-        author: "UpdateUser".to_owned(),
-        confirm_within: None,
-    };
-    // One user fits into one part, which needs no number to tell it from others.
-    for command in proposal.commands(0) {
-        commit(node, command).await?;
-    }
+    let change = Change::whole((version, before), policy, Origin::Upkeep, "UpdateUser");
+    let admitted = changes::admit(&node.replica, change, KnownCrls::default()).await?;
+    changes::commit(&node.replica, &admitted, None).await?;
     Ok(changed(node, name, &user, false))
 }
 
@@ -171,50 +163,6 @@ pub async fn remove(
         }
     }
     Ok(RemoveUserResponse { known })
-}
-
-/// Warnings about users who would gain access because a new policy takes a connection away from
-/// them.
-///
-/// # Errors
-/// If the policy gives a user a group that nothing names, which a partial document does not show.
-pub fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String>, AdminError> {
-    let known = groups_in(&policy.connections, &policy.pools, &policy.access);
-    let changed = || policy.users.difference(&state.policy().users);
-    for (name, user) in changed() {
-        let had = state.user_entry(name).map_or(&[][..], |user| &user.groups);
-        let new = user.groups.iter().filter(|group| !had.contains(group));
-        if let Some(problem) = unknown_group(new, &known) {
-            return Err(AdminError::Refused(format!("user {name:?}: {problem}")));
-        }
-    }
-    let warning = |(name, _, shift)| match shift {
-        AccessShift::Widened { lost, instead } => Some(format!(
-            "warning: user {name:?} is suspended: the user loses connection {lost:?}, and would \
-             get connection {instead:?} with other networks; `ctl user enable` accepts that"
-        )),
-        _ => None,
-    };
-    let mut suspended = state.access_under(policy).filter_map(warning).fuse();
-    let mut all: Vec<String> = suspended.by_ref().take(MAX_NAMED).collect();
-    if let more @ 1.. = suspended.count() {
-        all.push(format!("warning: {more} more users are suspended"));
-    }
-    let returns = |(name, user): &(&String, &User)| {
-        !user.disabled
-            && !state.has_expired(name)
-            && state.is_barred(name)
-            && state.bar(name) != Some(Bar::Suspended)
-    };
-    let returning = changed().filter(returns).take(MAX_NAMED);
-    all.extend(returning.map(|(name, _)| {
-        format!(
-            "warning: user {name:?} was removed or disabled, and this policy has the user enabled"
-        )
-    }));
-    all.extend(review::widenings(state.policy(), policy));
-    all.extend(review::confinements(state.policy(), policy));
-    Ok(all)
 }
 
 /// The users that a request asks for.
@@ -384,6 +332,14 @@ async fn addresses(
     }
     if all.is_empty() {
         return Ok(all);
+    }
+    let entry = node.replica.read(|state| state.user_entry(name).cloned());
+    let had = entry.map(|user| user.addresses).unwrap_or_default();
+    let policy = node.policy();
+    let servers = Servers::of(&policy);
+    let mut new = all.iter().filter(|address| !had.contains(address));
+    if let Some(objection) = new.find_map(|address| servers.objection(*address)) {
+        return Err(AdminError::field("addresses", objection));
     }
     let wanted: Vec<String> = all.iter().map(ToString::to_string).collect();
     let mut users = pin!(list(node, ListUsersRequest::default())?);

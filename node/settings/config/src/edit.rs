@@ -11,6 +11,7 @@ use crate::{
     parse_sent, parse_table, review,
     schema::{Defaults, Shape},
     stored::{StoredValues, is_reference},
+    suggestion::nearest,
     tree,
 };
 use evergate_ike::policy::{Change, Policy, Resource, Resources, user_name};
@@ -58,6 +59,14 @@ pub struct FieldError {
     pub key: String,
     /// The problem, and what is expected.
     pub message: String,
+}
+
+impl FieldError {
+    /// An error of the key at this path from the top of the policy.
+    pub fn at(path: &[String], message: String) -> Self {
+        let key = tree::dotted(path);
+        Self { key, message }
+    }
 }
 
 impl fmt::Display for FieldError {
@@ -238,11 +247,16 @@ impl EntryEdit {
         settings: &Table,
     ) -> Result<(), EditError> {
         let shape = self.table.entry_shape();
-        for key in keys {
-            let path = parse_key(key).ok_or_else(|| {
+        let parse = |key: &String| {
+            parse_key(key).ok_or_else(|| {
                 let expected = "expected a key such as dpd_delay or children.net.local_ts";
                 self.invalid(&[], format!("{key:?} is not a key, {expected}"))
-            })?;
+            })
+        };
+        let mut paths = keys.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        // A table is made before its keys are set.
+        paths.sort_by_key(Vec::len);
+        for path in paths {
             let (first, rest) = path.split_at(1);
             let new = rest
                 .iter()
@@ -256,6 +270,9 @@ impl EntryEdit {
             {
                 return Err(self.invalid(&path, "unknown key"));
             }
+            if new.is_some() {
+                self.refuse_new_child(entry, &path)?;
+            }
             set(entry, Some(shape), &path, new).map_err(|below| {
                 let what = "the value is not one table, expected a new value for all of it";
                 self.invalid(&path[..path.len() - below], what)
@@ -263,12 +280,31 @@ impl EntryEdit {
         }
         Ok(())
     }
+
+    /// Refuses a key of a child that does not exist. A misspelt name would otherwise add a child,
+    /// whose default selectors capture the peer's own address.
+    fn refuse_new_child(&self, entry: &Table, path: &[String]) -> Result<(), EditError> {
+        let [table, child, _, ..] = path else {
+            return Ok(());
+        };
+        let children = entry.get(table).and_then(Value::as_table);
+        if table != "children" || children.is_some_and(|all| all.contains_key(child)) {
+            return Ok(());
+        }
+        let known = children.into_iter().flat_map(Table::keys);
+        let meant = nearest(child, known.map(String::as_str));
+        let question = meant.map_or(".".to_owned(), |name| format!(": did you mean {name:?}?"));
+        let key = tree::dotted(&path[..2]);
+        let what = format!("there is no child {child:?}{question} To add it, also set {key}={{}}");
+        Err(self.invalid(&path[..2], what))
+    }
 }
 
 /// The part of a policy that decides whether these edits are valid; `None` if that is all of it.
 ///
-/// No check compares one connection or pre-shared key with another. The connections for logins name
-/// the groups of users and serve the portal, and the addresses of users must differ.
+/// No check here compares one connection or pre-shared key with another; the door does that. The
+/// connections for logins name the groups of users and serve the portal, and the addresses of users
+/// must differ.
 fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
     let is_apart = |edit: &&EntryEdit| match edit.table {
         PolicyTable::Connections | PolicyTable::Users => true,

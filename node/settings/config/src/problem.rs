@@ -1,5 +1,6 @@
 //! Configuration problems and their locations.
 
+use crate::PolicyTable;
 use std::{collections::BTreeMap, fmt, path::Path};
 
 /// The severity of a problem.
@@ -69,6 +70,16 @@ impl TableLocations {
     pub fn warning(&self, table: &TableRef, message: String) -> Option<Problem> {
         let place = self.0.get(table)?.clone();
         Some(place.problem(Severity::Warning, message))
+    }
+
+    /// An error about an entry, if it is in this document.
+    pub fn error(&self, table: PolicyTable, name: &str, message: String) -> Option<Problem> {
+        let kind = match table {
+            PolicyTable::Access => "rule",
+            table => table.noun(),
+        };
+        let place = self.0.get(&(kind, name.to_owned()))?.clone();
+        Some(place.problem(Severity::Error, message))
     }
 }
 

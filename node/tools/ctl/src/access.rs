@@ -38,7 +38,11 @@ pub(super) enum AccessCommand {
     },
     /// Make the member read its keys and TLS files again and fetch CRLs anew; a standalone member
     /// also applies the policy of its file
-    Reload,
+    Reload {
+        /// Apply the file even if that ends tunnels which it does not name
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -111,8 +115,8 @@ pub(super) async fn run(
                 collect(client.list_audit_entries(timed(arguments, request)).await?).await?;
             Ok(audit(arguments, &entries))
         }
-        AccessCommand::Reload => {
-            let request = evergate_proto::admin::ReloadCredentialsRequest {};
+        AccessCommand::Reload { force } => {
+            let request = evergate_proto::admin::ReloadCredentialsRequest { force: *force };
             let done = client.reload_credentials(timed(arguments, request)).await?;
             let policy = &done.get_ref().policy;
             let text = format!(

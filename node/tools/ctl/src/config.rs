@@ -73,7 +73,7 @@ pub(super) struct ChangeArgs {
     /// Show the changes, and who would lose access, without applying them
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Apply even if it removes virtual gateways that have IKE SAs
+    /// Apply even if that ends tunnels which the change does not name, or removes a gateway in use
     #[arg(long)]
     pub(super) force: bool,
     /// Roll the change back unless `config confirm` follows within this time, such as 60s

@@ -1,18 +1,23 @@
-//! The output of `ctl config` on the SAs that lose their access under a new policy.
+//! The output of `ctl config` on the effects of a new policy, and the SAs that lose their access.
 
-use super::{error::CtlError, tables::counted};
+use super::tables::counted;
 use evergate_proto::admin::{ApplyConfigResponse, LostAccess};
 
-/// A heading and a line for each SA; nothing if there are none.
+/// A line for each effect, and then a heading and a line for each SA, if there are any.
 pub(super) fn text(done: &ApplyConfigResponse, is_trial: bool) -> String {
+    let effects = String::from_iter(
+        done.effects
+            .iter()
+            .map(|effect| format!("{}\n", effect.text)),
+    );
     let count = done.loss_count;
     let heading = match (count, is_trial) {
-        (0, _) => return String::new(),
+        (0, _) => return effects,
         (_, true) => format!("{} would lose access:\n", counted(count, "SA")),
         (1, false) => "1 SA loses access, and is being ended:\n".to_owned(),
         (_, false) => format!("{count} SAs lose access, and are being ended:\n"),
     };
-    heading + &lines(&done.losses, count)
+    effects + &heading + &lines(&done.losses, count)
 }
 
 /// A line for each of the `listed` SAs, and one for the rest of all `count`.
@@ -25,14 +30,6 @@ pub(super) fn more(count: u64, listed: usize) -> String {
     match count.saturating_sub(listed as u64) {
         0 => String::new(),
         rest => format!("  and {rest} more\n"),
-    }
-}
-
-/// Refuses a change whose dry run has shown that an SA would end.
-pub(super) fn refuse_any(trial: &ApplyConfigResponse) -> Result<(), CtlError> {
-    match text(trial, true).trim_end() {
-        "" => Ok(()),
-        losses => Err(CtlError::Refused(format!("nothing was changed: {losses}"))),
     }
 }
 

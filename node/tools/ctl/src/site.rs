@@ -244,7 +244,6 @@ async fn add(
     if wanted.dry_run {
         return Ok(edited(arguments, &trial, &dry));
     }
-    losses::refuse_any(&trial)?;
     let planned = planned.peer_settings.unwrap_or_default();
     let planned = with_key(&planned, &key).unwrap_or(planned.text);
     // The file comes first, because nothing shows the key later.

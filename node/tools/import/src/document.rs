@@ -169,8 +169,10 @@ impl Document {
             let mut problems = match evergate_config::parse(&text, Path::new("/")) {
                 Err(problems) => problems,
                 Ok(config) => {
-                    for warning in review::warnings(&config, &config.policy, now) {
-                        self.note(&extents, &warning, NoteKind::Changed);
+                    let faults = evergate_changes::faults_of(&config.policy);
+                    let faults = faults.iter().filter_map(|fault| fault.located_in(&config));
+                    for problem in faults.chain(review::warnings(&config, &config.policy, now)) {
+                        self.note(&extents, &problem, NoteKind::Changed);
                     }
                     return Ok(());
                 }

@@ -37,6 +37,8 @@ pub(super) struct ValidationContext<'a> {
     pub(super) missing: &'a BTreeMap<SecretFile, String>,
     /// The addresses of the API server.
     pub(super) api_addresses: &'a [IpAddr],
+    /// The versions that the member has refused, with its reasons.
+    pub(super) refused: &'a Refusals,
 }
 
 /// The reason why a source's newest version is not in force.
@@ -48,6 +50,9 @@ pub(super) struct Rejection {
     /// Whether the version in force is that of a disabled user.
     pub(super) disables: bool,
 }
+
+/// Reasons by the index of a source, and that of one of its versions.
+pub(super) type Refusals = BTreeMap<(usize, usize), String>;
 
 /// Problems by the index of their source.
 type Problems = BTreeMap<usize, String>;
@@ -62,6 +67,19 @@ pub(super) struct Merged {
     pub(super) policy: Policy,
     /// By the index of the source.
     pub(super) rejections: BTreeMap<usize, Rejection>,
+    /// The version that the document has of each source.
+    chosen: Vec<usize>,
+}
+
+impl Merged {
+    /// The versions that the member blames in the lines of its refusal. Only the member knows which
+    /// faults the policy in force has already, and so which entry adds one.
+    pub(super) fn blamed_in(&self, refusal: &str) -> Refusals {
+        let errors = refusal.lines();
+        let errors = errors.filter_map(|line| self.document.attribute_problem(line, "error"));
+        let blamed = errors.map(|(source, why)| ((source, self.chosen[source]), why));
+        blamed.collect()
+    }
 }
 
 /// An essential source is invalid.
@@ -122,7 +140,7 @@ impl Document {
     }
 
     /// The source of a line, and a message about that line with the name of its entry.
-    pub(super) fn attribute(&self, line: usize, message: &str) -> Option<(usize, String)> {
+    fn attribute(&self, line: usize, message: &str) -> Option<(usize, String)> {
         let Place {
             source,
             table,
@@ -130,6 +148,16 @@ impl Document {
             ..
         } = self.place(line)?;
         Some((*source, format!("{table}.{name}: {message}")))
+    }
+
+    /// The same for a problem of this severity, in the member's form `LINE:COLUMN: SEVERITY: TEXT`.
+    pub(super) fn attribute_problem(
+        &self,
+        problem: &str,
+        severity: &str,
+    ) -> Option<(usize, String)> {
+        let (place, text) = problem.split_once(&format!(": {severity}: "))?;
+        self.attribute(place.split_once(':')?.0.parse().ok()?, text)
     }
 
     /// The files that the document names, which a member does not read itself. It has been
@@ -231,6 +259,7 @@ pub(super) fn merge(
                     document,
                     policy,
                     rejections,
+                    chosen,
                 });
             }
             Err(problems) => problems,
@@ -277,7 +306,8 @@ fn attempt(
                 let mut entries = fragment.entries.iter();
                 let twice = entries.find(|entry| !names.insert((entry.table, &entry.name)));
                 let twice = twice.map(|e| format!("another object defines {}.{}", e.table, e.name));
-                missing.cloned().or(twice)
+                let refused = validation_context.refused.get(&(source, chosen[source]));
+                missing.or(refused).cloned().or(twice)
             }
         };
         problems.extend(problem.map(|problem| (source, problem)));

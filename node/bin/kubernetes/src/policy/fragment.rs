@@ -4,7 +4,7 @@ use crate::resources::{
     SecretKeyRef, TLS_SECRET, VpnAuthoritySpec, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec,
     settings::{FieldError, to_entry},
 };
-use evergate_config::{SyntaxError, parse_table, PolicyTable, TEMPLATES};
+use evergate_config::{PolicyTable, SyntaxError, TEMPLATES, parse_table};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::name_of,

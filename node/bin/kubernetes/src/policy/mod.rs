@@ -22,7 +22,7 @@ use crate::{
     member::{LocalMember, leads, within},
     resources::{VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
-use document::{Blocked, Merged, Rejection, ValidationContext};
+use document::{Blocked, Merged, Refusals, Rejection, ValidationContext};
 use evergate_catalog::log;
 use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse};
 use futures::FutureExt;
@@ -215,15 +215,31 @@ impl PolicyReconciler {
             return Ok(());
         }
         let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
-        let validation_context = ValidationContext {
-            directory: &written.directory,
-            missing: &written.missing,
-            api_addresses: &self.api.addresses().await?,
-        };
+        let api_addresses = self.api.addresses().await?;
         let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
-        let outcome = match document::merge(&offers, &validation_context) {
-            Ok(merged) => self.apply(&merged, version).await?.map(|a| (merged, a)),
-            Err(blocked) => Err(blocked),
+        let mut refused = Refusals::new();
+        // Each pass ends the loop or gives a version of a source up.
+        let outcome = loop {
+            let validation_context = ValidationContext {
+                directory: &written.directory,
+                missing: &written.missing,
+                api_addresses: &api_addresses,
+                refused: &refused,
+            };
+            let merged = match document::merge(&offers, &validation_context) {
+                Ok(merged) => merged,
+                Err(blocked) => break Err(blocked),
+            };
+            let refusal = match self.apply(&merged, version).await? {
+                Ok(applied) => break Ok((merged, applied)),
+                Err(refusal) => refusal,
+            };
+            let blamed = merged.blamed_in(&refusal);
+            if blamed.is_empty() {
+                let reason = format!("the member refuses the policy: {refusal}");
+                break Err(Blocked { source: 0, reason });
+            }
+            refused.extend(blamed);
         };
         let (version, verdicts) = match outcome {
             Ok((merged, applied)) => {
@@ -252,7 +268,7 @@ impl PolicyReconciler {
         &self,
         merged: &Merged,
         version: u64,
-    ) -> Result<Result<ApplyConfigResponse, Blocked>, tonic::Status> {
+    ) -> Result<Result<ApplyConfigResponse, String>, tonic::Status> {
         let request = ApplyConfigRequest {
             toml: merged.document.text.clone(),
             expected_version: Some(version),
@@ -269,9 +285,8 @@ impl PolicyReconciler {
             Err(status) => {
                 use Code::{FailedPrecondition, InvalidArgument, OutOfRange};
                 let lasts = [InvalidArgument, FailedPrecondition, OutOfRange];
-                let reason = format!("the member refuses the policy: {}", status.message());
                 return match lasts.contains(&status.code()) {
-                    true => Ok(Err(Blocked { source: 0, reason })),
+                    true => Ok(Err(status.message().to_owned())),
                     false => Err(status),
                 };
             }

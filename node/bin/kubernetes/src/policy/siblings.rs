@@ -85,6 +85,7 @@ mod tests {
             essential: true,
         };
         let validation_context = ValidationContext {
+            refused: &BTreeMap::new(),
             directory: Path::new("/"),
             missing: &BTreeMap::new(),
             api_addresses: &[],

@@ -72,9 +72,37 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
     let validation_context = ValidationContext {
         directory: dir.path(),
         missing: &BTreeMap::new(),
+        refused: &BTreeMap::new(),
         api_addresses: &["10.96.0.1".parse().unwrap()],
     };
     merge(&offers, &validation_context)
+}
+
+#[test]
+fn an_object_that_the_member_refuses_is_left_out_alone() {
+    let offer = |text, essential| Offer {
+        versions: vec![Fragment::parse(text)],
+        essential,
+    };
+    let offers = [
+        &offer("[connections.a]", true),
+        &offer("[connections.b]", false),
+    ];
+    let without = |refused| {
+        let validation_context = ValidationContext {
+            directory: ".".as_ref(),
+            missing: &BTreeMap::new(),
+            api_addresses: &[],
+            refused: &refused,
+        };
+        merge(&offers, &validation_context).unwrap()
+    };
+    let first = without(BTreeMap::new());
+    let mut lines = first.document.text.lines();
+    let line = lines.position(|line| line.starts_with("\"b\"")).unwrap() + 1;
+    let second = without(first.blamed_in(&format!("{line}:1: error: it overlaps")));
+    assert_eq!(second.rejections[&1].reason, "connections.b: it overlaps");
+    assert!(second.policy.connection("a").is_some() && second.policy.connection("b").is_none());
 }
 
 #[test]

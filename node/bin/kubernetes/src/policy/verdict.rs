@@ -19,10 +19,7 @@ pub(super) enum Verdict {
 pub(super) fn if_applied(count: usize, merged: &Merged, warnings: &[String]) -> Vec<Verdict> {
     let mut verdicts = vec![Verdict::Accepted(Vec::new()); count];
     for warning in warnings {
-        let located = warning.split_once(": warning: ").and_then(|(place, text)| {
-            let line = place.split_once(':')?.0.parse().ok()?;
-            merged.document.attribute(line, text)
-        });
+        let located = merged.document.attribute_problem(warning, "warning");
         // A warning without a place is about the policy as a whole.
         let (source, text) = located.unwrap_or_else(|| (0, warning.clone()));
         if let Some(Verdict::Accepted(warnings)) = verdicts.get_mut(source) {

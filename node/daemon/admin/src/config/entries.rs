@@ -5,14 +5,14 @@ use super::{
     sites::{entry, site::violation},
 };
 use evergate_api::AdminError;
+use evergate_changes::{Origin, added_faults};
 use evergate_config::{
     NamedFiles, PolicyTable,
-    edit::{Edit, EditError, Edited, EntryEdit},
+    edit::{Edit, EditError, Edited, EntryEdit, FieldError},
 };
 use evergate_gateway::clock::calendar;
 use evergate_ike::policy::Policy;
 use evergate_proto::admin::{AcmeOrder, ApplyConfigResponse, ChangeOptions};
-use std::sync::Arc;
 use toml::{Table, toml};
 
 /// Changes of several entries, which are applied together, and the files that they name.
@@ -62,18 +62,19 @@ impl Entries {
         let mut last = self.edits.pop().expect("callers add an entry");
         last.files = self.files;
         let edited = last.apply_with(&self.edits, present, calendar());
-        edited.map_err(|error| match error {
-            EditError::Invalid(mut all) => {
-                for error in &mut all {
-                    let cause = fields.iter().find(|(key, _)| error.key == *key);
-                    if let Some((_, field)) = cause {
-                        *error = violation(field, std::mem::take(&mut error.message));
-                    }
-                }
-                DocumentError::Fields(all)
-            }
+        let blame = |error: FieldError| match fields.iter().find(|(key, _)| error.key == *key) {
+            Some((_, field)) => violation(field, error.message),
+            None => error,
+        };
+        let edited = edited.map_err(|error| match error {
+            EditError::Invalid(all) => DocumentError::Fields(all.into_iter().map(blame).collect()),
             other => refused(&other.to_string()),
-        })
+        })?;
+        // The door would find these too, but only after a first step has made a CA.
+        match added_faults(present, &edited.policy) {
+            faults if faults.is_empty() => Ok(edited),
+            faults => Err(DocumentError::Faults(faults).in_fields(blame)),
+        }
     }
 }
 
@@ -87,26 +88,7 @@ impl PolicyCall<'_> {
         &self,
         plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
     ) -> Result<(ApplyConfigResponse, T), DocumentError> {
-        let plan = Arc::new(plan);
-        let run = |options| {
-            let plan = Arc::clone(&plan);
-            self.change_whole(options, move |present| plan(present))
-        };
-        let dry_run = ChangeOptions {
-            dry_run: true,
-            ..ChangeOptions::default()
-        };
-        let (trial, _) = run(dry_run).await?;
-        if let Some(first) = trial.losses.first() {
-            return Err(refused(&format!(
-                "an SA of {} would lose access ({} in all): {}",
-                first.remote_id, trial.loss_count, first.reason
-            )));
-        }
-        let as_tried = ChangeOptions {
-            expected_version: Some(trial.version),
-            ..ChangeOptions::default()
-        };
-        run(as_tried).await
+        let options = ChangeOptions::default();
+        self.change_whole(options, Origin::Addition, plan).await
     }
 }

@@ -1,6 +1,7 @@
 //! Changes of the policy, and its history. A call that has nothing to change creates no version and
 //! no audit entry, so a controller may apply the same document over and over.
 
+mod change;
 mod entries;
 mod portal;
 pub(crate) mod remote_access;
@@ -10,16 +11,14 @@ pub(crate) mod trial;
 
 use crate::{
     HostEnvironment,
-    access::{
-        Call,
-        audit::{self, Audited},
-    },
-    losses,
+    access::{Call, audit},
 };
+use change::{Terms, options};
 use evergate_api::{
     AdminError,
     error::{DOMAIN, clipped},
 };
+use evergate_changes::{Fault, Origin};
 use evergate_config::{
     IncludedFile, NamedFiles, PresentTables, Problem, Severity, Sources, changes, edit::FieldError,
     review,
@@ -27,11 +26,7 @@ use evergate_config::{
 use evergate_gateway::clock::calendar;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::Policy;
-use evergate_member::{
-    policy::{self, ApplyOptions},
-    reach,
-    running::RunningMember,
-};
+use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
     self, ApplyConfigRequest, ApplyConfigResponse, ChangeKind, DiffRevisionsRequest,
     DiffRevisionsResponse, ListRevisionsResponse, NamedFile, PolicyChange, RollBackConfigRequest,
@@ -61,8 +56,33 @@ pub(crate) enum DocumentError {
     /// The settings of a resource have errors.
     #[error("the settings have errors")]
     Fields(Vec<FieldError>),
+    /// The door has found these faults.
+    #[error("the change adds a fault to the policy")]
+    Faults(Vec<Fault>),
     #[error(transparent)]
     Other(#[from] AdminError),
+}
+
+impl DocumentError {
+    fn code(&self) -> Code {
+        match self {
+            Self::Other(error) => error.code(),
+            _ => Code::InvalidArgument,
+        }
+    }
+
+    /// Turns faults into errors of the fields of a request, which `blame` finds from their keys.
+    fn in_fields(self, blame: impl Fn(FieldError) -> FieldError) -> Self {
+        match self {
+            Self::Faults(all) => Self::Fields(
+                all.into_iter()
+                    .map(Fault::into_field_error)
+                    .map(blame)
+                    .collect(),
+            ),
+            other => other,
+        }
+    }
 }
 
 impl From<DocumentError> for Status {
@@ -70,6 +90,7 @@ impl From<DocumentError> for Status {
         match error {
             DocumentError::Invalid { problems, is_local } => invalid(problems, is_local),
             DocumentError::Fields(errors) => invalid_fields(&errors),
+            DocumentError::Faults(_) => error.in_fields(|field| field).into(),
             DocumentError::Other(error) => error.into(),
         }
     }
@@ -83,22 +104,6 @@ pub(crate) struct PolicyCall<'a> {
     pub(crate) call: Call,
     /// The arguments for the audit log.
     pub(crate) arguments: String,
-}
-
-/// The options that all calls which change the policy have.
-fn options(
-    expected: Option<u64>,
-    dry_run: bool,
-    force: bool,
-    confirm_within_seconds: u32,
-) -> Result<ApplyOptions, AdminError> {
-    let confirm_within = trial::time_limit(confirm_within_seconds)?;
-    Ok(ApplyOptions {
-        expected,
-        dry_run,
-        force,
-        confirm_within,
-    })
 }
 
 fn named_files(files: Vec<NamedFile>) -> NamedFiles {
@@ -131,8 +136,8 @@ impl PolicyCall<'_> {
         let (version, present) = self.node.versioned_policy();
         let base = Arc::clone(&present);
         let parse = move || evergate_config::parse_sent(&sources, &directory, &files, &base);
+        let is_local = self.call.from.is_none();
         let mut config = evergate_api::blocking(parse).await?.map_err(|problems| {
-            let is_local = self.call.from.is_none();
             let error = DocumentError::Invalid { problems, is_local };
             // The problems may quote a secret, so the error's text leaves them out.
             self.note_refusal(terms, Code::InvalidArgument, &error);
@@ -152,47 +157,32 @@ impl PolicyCall<'_> {
                 "warning: the CRL of authority {name:?} is missing or older than the one in force, which stays"
             )
         }));
-        warnings.extend(self.review(&config.policy, &whole, terms)?);
         let given = (&config.present_tables, &config.policy);
-        Ok(self.change(given, terms, warnings).await?)
+        let changed = self.change(given, Origin::Document, terms, warnings).await;
+        changed.map_err(|error| match error {
+            DocumentError::Faults(faults) => {
+                let located = faults.iter().map(|fault| fault.located_in(&config));
+                match located.collect() {
+                    Some(problems) => DocumentError::Invalid { problems, is_local },
+                    None => DocumentError::Faults(faults),
+                }
+            }
+            other => other,
+        })
     }
 
     /// Audits a call that is refused before it has begun to change anything.
-    fn note_refusal(&self, terms: ApplyOptions, code: Code, error: &dyn Display) {
+    fn note_refusal(&self, terms: Terms, code: Code, error: &dyn Display) {
         if !terms.dry_run {
             audit::refused(self.node, &self.call, &self.arguments, code, error);
         }
-    }
-
-    /// Checks the `given` tables against the cluster's state and this host, and returns warnings.
-    fn review(
-        &self,
-        given: &Policy,
-        whole: &Policy,
-        terms: ApplyOptions,
-    ) -> Result<Vec<String>, AdminError> {
-        let of_users = |state: &State| evergate_people::users::review_policy(state, whole);
-        let mut warnings = refuse_new_paths(given, &self.node.policy())
-            .and_then(|()| refuse_unknown_pools(given, whole))
-            .and_then(|()| self.node.replica.read(of_users))
-            .inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
-        if let Some(here) = self.here {
-            let members = reach::known_members(self.node.replica.cluster());
-            let said = here.reached_otherwise(whole, &members).into_iter();
-            warnings.extend(said.map(|text| format!("warning: {text}")));
-            let gets_hooks = whole.has_hooks() && !self.node.policy().has_hooks();
-            if let Some(why) = here.privileges.hook_refusal().filter(|_| gets_hooks) {
-                warnings.push(format!("warning: {} runs no hook: {why}", self.node.name));
-            }
-        }
-        Ok(warnings)
     }
 
     /// Applies an earlier version again, with the revocations and renewals that were made since.
     pub(crate) async fn roll_back(
         &self,
         request: RollBackConfigRequest,
-    ) -> Result<ApplyConfigResponse, AdminError> {
+    ) -> Result<ApplyConfigResponse, DocumentError> {
         let now = self.node.replica.read(State::policy_version);
         let expected = request.expected_version.or(Some(now));
         let terms = options(
@@ -204,94 +194,9 @@ impl PolicyCall<'_> {
         let earlier = kept(self.node, request.version.unwrap_or(now.saturating_sub(1)));
         let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
         let earlier = crate::pki::brought_up_to_date(self.node, earlier).await?;
-        // An earlier version was valid once, so only the warnings count.
-        let of_users = |state: &State| evergate_people::users::review_policy(state, &earlier);
-        let warnings = self.node.replica.read(of_users).unwrap_or_default();
-        self.change((&PresentTables::all(), &earlier), terms, warnings)
+        let given = (&PresentTables::all(), &*earlier);
+        self.change(given, Origin::Rollback, terms, Vec::new())
             .await
-    }
-
-    /// Makes a change, and audits it if there is one.
-    async fn change(
-        &self,
-        given: (&PresentTables, &Policy),
-        terms: ApplyOptions,
-        mut warnings: Vec<String>,
-    ) -> Result<ApplyConfigResponse, AdminError> {
-        let node = self.node;
-        let author = &self.call.caller.name;
-        let before = node.policy();
-        let dry_run = ApplyOptions {
-            dry_run: true,
-            ..terms
-        };
-        let mut applied = policy::apply(node, given, dry_run, author)
-            .await
-            .map_err(AdminError::from);
-        let is_unchanged = applied.as_ref().is_ok_and(|dry| dry.changes.is_empty());
-        if !is_unchanged && terms.confirm_within.is_none() && trial::deadline_ms(node).is_some() {
-            warnings.push("warning: this change also confirms the one before it".to_owned());
-        }
-        let after = Arc::new(given.0.merge(given.1, &before));
-        // The SAs are read first: those that lose their access are gone soon after the change.
-        let sas = match is_unchanged || applied.is_err() {
-            true => Vec::new(),
-            false => losses::candidates(node, &before, &after).await,
-        };
-        if !terms.dry_run && !is_unchanged {
-            let audited = Audited::begin(node, &self.call, &self.arguments).await?;
-            applied = policy::apply(node, given, terms, author)
-                .await
-                .map_err(AdminError::from);
-            match &applied {
-                Ok(policy::Applied { version, changes }) => {
-                    let done = format!("version {version}: {}", changes::describe(changes));
-                    audited.end(Code::Ok, &done, false);
-                }
-                Err(error) => audited.end(error.code(), error, error.code() != Code::Unavailable),
-            }
-        }
-        let policy::Applied { version, changes } = applied?;
-        let (losses, loss_count) = losses::find(node, Arc::clone(&after), &sas).await;
-        let mut changes = to_proto(changes, &before, &after);
-        warnings.extend(losses::count_stranded(&mut changes, &before, &after, &sas));
-        Ok(ApplyConfigResponse {
-            version,
-            losses,
-            loss_count,
-            warnings,
-            changed: !changes.is_empty(),
-            changes,
-            confirm_by_ms: trial::deadline_ms(node),
-        })
-    }
-}
-
-/// Refuses a connection of a document whose pool is not in the resulting policy.
-fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError> {
-    for connection in given.connections.representatives() {
-        if let Some(pool) = connection.pools.iter().find(|p| whole.pool(p).is_none()) {
-            return Err(AdminError::Refused(format!(
-                "connection {:?} names pool {pool:?}, which neither the file nor the policy has; nothing was changed",
-                connection.name
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses a CRL at a path that the policy does not have yet. Only the own file of a standalone
-/// member may name one: in a cluster it would not be replicated, and a caller must not make a
-/// member read a local file.
-fn refuse_new_paths(given: &Policy, present: &Policy) -> Result<(), AdminError> {
-    let is_known = |uri: &String| present.authorities.iter().any(|a| a.crl_uris.contains(uri));
-    let mut uris = given.authorities.iter().flat_map(|a| &a.crl_uris);
-    match uris.find(|uri| uri.starts_with("file:") && !is_known(uri)) {
-        None => Ok(()),
-        Some(uri) => Err(AdminError::Refused(format!(
-            "crl_uris has {}, a path on one member: name the file in crl, which is sent and replicated; nothing was changed",
-            clipped(uri)
-        ))),
     }
 }
 

@@ -4,7 +4,7 @@ use super::{
     DocumentError, PolicyCall,
     entries::{Entries, refused},
     sites::site::{
-        Violations, local_networks, networks, outer, own_networks, route_advice, texts, unclaimed,
+        Violations, host_networks, local_networks, outer, own_networks, route_advice, texts,
     },
 };
 use crate::{access::audit::Audited, pki};
@@ -147,8 +147,7 @@ fn checked(
         local_networks(present, &request.local_networks),
     );
     let pool = Some(&request.pool[..]).filter(|pool| !pool.is_empty());
-    let pool = networks(&[pool.unwrap_or(DEFAULT_POOL).to_owned()]);
-    let pool = pool.and_then(|pool| unclaimed(present, NAME, pool));
+    let pool = host_networks(&[pool.unwrap_or(DEFAULT_POOL).to_owned()]);
     let pool = pool.and_then(|pool| beside_hosts(present, local.as_deref(), pool));
     let pool = wrong.check("pool", pool);
     for server in &request.dns {

@@ -1,7 +1,12 @@
 //! Resources: single entries of the policy, which are read and changed as a file has them.
 
-use super::{DocumentError, PolicyCall, kept, named_files, options};
+use super::{
+    DocumentError, PolicyCall,
+    change::{MAX_ATTEMPTS, options},
+    kept, named_files,
+};
 use evergate_api::{AdminError, blocking, search::Search, walk};
+use evergate_changes::Origin;
 use evergate_config::{
     PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -11,20 +16,14 @@ use evergate_config::{
 use evergate_gateway::clock::calendar;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::{Policy, user_name};
-use evergate_member::policy::ApplyOptions;
 use evergate_proto::admin::{
     ApplyConfigResponse, ChangeOptions, CreateResourceRequest, DeleteResourceRequest,
     GetResourceRequest, ListResourcesRequest, NamedFile, Resource, ResourceView, Settings,
     UpdateResourceRequest, settings::Text,
 };
 use std::sync::Arc;
-use tonic::Code;
 
 evergate_catalog::limits! {
-    /// Attempts to change a resource while other members commit other changes of the policy. Each
-    /// attempt that fails lets another change succeed.
-    const MAX_EDIT_ATTEMPTS: usize = 32;
-
     /// Bytes of the settings of one resource in a request. An entry must fit into a log entry.
     const MAX_SETTINGS: usize = 4 << 20;
 }
@@ -248,7 +247,7 @@ impl PolicyCall<'_> {
             let edited = self.edited(edit, given.expected_version, present).await?;
             Ok((edited, ()))
         };
-        Ok(self.apply_plan(given, plan).await?.0)
+        Ok(self.apply_plan(given, Origin::Edit, plan).await?.0)
     }
 
     /// Applies the policy that `plan` makes of the present version and policy. If another change
@@ -256,36 +255,30 @@ impl PolicyCall<'_> {
     pub(super) async fn apply_plan<T, F: Future<Output = Result<(Edited, T), DocumentError>>>(
         &self,
         given: ChangeOptions,
+        origin: Origin,
         plan: impl Fn((u64, Arc<Policy>)) -> F,
     ) -> Result<(ApplyConfigResponse, T), DocumentError> {
-        let terms = options(
+        let mut terms = options(
             None,
             given.dry_run,
             given.force,
             given.confirm_within_seconds,
         )?;
-        let mut retries = 1..MAX_EDIT_ATTEMPTS;
+        let mut retries = 1..MAX_ATTEMPTS;
         loop {
             let (version, present) = self.node.versioned_policy();
             let planned = plan((version, present)).await;
-            let (Edited { policy, warnings }, rest) = planned.inspect_err(|error| match error {
-                DocumentError::Other(error) => self.note_refusal(terms, error.code(), error),
-                _ => self.note_refusal(terms, Code::InvalidArgument, error),
-            })?;
-            let mut warnings: Vec<String> = warnings
+            let (Edited { policy, warnings }, rest) =
+                planned.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
+            let warnings: Vec<String> = warnings
                 .iter()
                 .map(|text| format!("warning: {text}"))
                 .collect();
-            warnings.extend(self.review(&policy, &policy, terms)?);
-            let terms = ApplyOptions {
-                expected: Some(version),
-                ..terms
-            };
-            match self
-                .change((&PresentTables::all(), &policy), terms, warnings)
-                .await
-            {
-                Err(AdminError::Superseded(_)) if retries.next().is_some() => {}
+            terms.expected = Some(version);
+            let given = (&PresentTables::all(), &policy);
+            match self.change(given, origin, terms, warnings).await {
+                Err(DocumentError::Other(AdminError::Superseded(_)))
+                    if retries.next().is_some() => {}
                 done => return Ok((done?, rest)),
             }
         }

@@ -26,6 +26,7 @@ use crate::{
     upgrade::Upgrade,
 };
 use evergate_api::AdminError;
+use evergate_changes::faults_of;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
@@ -275,11 +276,14 @@ async fn shared(
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
     let found = replicated::failures(node, providers).await.into_iter();
     let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
-    let concerns = Task::contained("policy-review")
-        .spawn_blocking(move || review::policy(&policy, calendar()))
+    let reviewed = Task::contained("policy-review")
+        .spawn_blocking(move || (faults_of(&policy), review::policy(&policy, calendar())))
         .await;
-    let concerns = concerns.unwrap_or_default().into_iter();
-    let concerns = concerns.map(|c| (Subject::Policy, severity(c.severity), c.text));
+    let (faults, concerns) = reviewed.unwrap_or_default();
+    let faults = faults.into_iter().map(|f| (Severity::Error, f.text));
+    let concerns = concerns.into_iter().map(|c| (severity(c.severity), c.text));
+    let concerns = faults.chain(concerns);
+    let concerns = concerns.map(|(severity, text)| (Subject::Policy, severity, text));
     let of_acme = crate::acme::findings(node).into_iter();
     let of_acme = of_acme.map(|(severity, text)| (Subject::Certificate, severity, text));
     concerns.chain(found).chain(of_acme).collect()

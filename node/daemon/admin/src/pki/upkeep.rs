@@ -4,15 +4,13 @@ use super::{
     commit, current, date,
     policy::{follow, host_names, is_due},
 };
-use evergate_api::{AdminError, blocking};
+use evergate_api::{AdminError, blocking, changes::admit};
 use evergate_catalog::log;
-use evergate_config::{PresentTables, https_origin};
+use evergate_changes::{Change, Origin};
+use evergate_config::https_origin;
 use evergate_host::until_tick;
-use evergate_ike::certificate::Certificate;
-use evergate_member::{
-    cluster::MemberContext,
-    policy::{ApplyOptions, apply},
-};
+use evergate_ike::certificate::{Certificate, KnownCrls};
+use evergate_member::{cluster::MemberContext, policy::apply};
 use evergate_model::{Secret, UnixMillis};
 use evergate_monitor::PERIOD;
 use evergate_provision::authority::HolderKey;
@@ -83,6 +81,7 @@ pub(super) async fn update_policy(
 ) -> Result<(), AdminError> {
     for _ in 0..TRIES {
         let (version, present) = node.versioned_policy();
+        let before = (version, Arc::clone(&present));
         let pki = current(node);
         let changed = move || {
             follow(&present, &pki, now).map(|policy| (policy != *present).then_some(policy))
@@ -93,11 +92,12 @@ pub(super) async fn update_policy(
         if trial == Trial::Respect && node.replica.read(|state| state.policy_trial().is_some()) {
             break;
         }
-        let options = ApplyOptions {
-            expected: Some(version),
-            ..ApplyOptions::default()
+        let change = Change::whole(before, policy, Origin::Upkeep, AUTHOR);
+        let applied = match admit(&node.replica, change, KnownCrls::default()).await {
+            Ok(admitted) if admitted.review().changes.is_empty() => return Ok(()),
+            Ok(admitted) => apply(node, &admitted).await,
+            Err(refused) => Err(refused),
         };
-        let applied = apply(node, (&PresentTables::all(), &policy), options, AUTHOR).await;
         match applied.map_err(AdminError::from) {
             Err(AdminError::Superseded(_)) => {}
             other => return other.map(drop),

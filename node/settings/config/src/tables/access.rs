@@ -3,8 +3,9 @@
 
 use super::child::iptfs::Bandwidth;
 use crate::{
+    Severity,
     exporter::Exporter,
-    schema::{Named, Shape, Textual, items, table},
+    schema::{Named, Shape, Textual, items, table, unplaced},
     validator::Validator,
     values::{
         OuterNets,
@@ -19,6 +20,7 @@ use evergate_model::{
     selector::{ICMP, SelectorTemplate, TrafficSelector},
 };
 use evergate_text::{moment, parse_moment};
+use ipnet::IpNet;
 use toml::Spanned;
 
 evergate_catalog::limits! {
@@ -55,11 +57,11 @@ table! {
         /// The addresses, protocols and ports to which the users may open connections, written as
         /// [traffic selectors](#traffic-selectors): `"10.1.0.0/16"`, `"10.2.0.5[tcp/443]"`.
         #[range(items(0..=MAX_RULE_DESTINATIONS))]
-        to: Vec<TrafficSelector>,
+        to: Vec<Spanned<Destination>>,
         /// The addresses that may open connections to the users' devices, with the protocols and
         /// the ports of the devices: `"10.5.0.0/24[tcp/3389]"`.
         #[range(items(0..=MAX_RULE_DESTINATIONS))]
-        from: Vec<TrafficSelector>,
+        from: Vec<Spanned<Destination>>,
         /// Networks that `to` and `from` do not include. Another rule may still allow them.
         #[range(items(0..=MAX_RULE_EXCEPTIONS))]
         except: Vec<OuterNets>,
@@ -99,7 +101,24 @@ table! {
 }
 
 /// The destination of a rule.
-impl Textual for TrafficSelector {
+#[derive(Clone, Debug)]
+pub(crate) struct Destination {
+    selector: TrafficSelector,
+    /// The network as it was written, if it has bits of a host, as `ip address` prints it.
+    with_host_bits: Option<IpNet>,
+}
+
+impl Destination {
+    fn all(selectors: Vec<TrafficSelector>) -> Vec<Spanned<Self>> {
+        let plain = |selector| Self {
+            selector,
+            with_host_bits: None,
+        };
+        selectors.into_iter().map(plain).map(unplaced).collect()
+    }
+}
+
+impl Textual for Destination {
     const SHAPE: Shape = Shape::Text(["destination", "destinations"]);
     const EXPECTED: &'static str = "a destination such as \"10.1.0.0/16\", \"10.2.0.5[tcp/443]\" or \"10.3.0.0/24[udp/5000-5100]\"";
 
@@ -115,13 +134,19 @@ impl Textual for TrafficSelector {
             SelectorTemplate::Fixed(to) if to.protocol == ICMP && to.start.is_ipv6() => {
                 "is of IPv6, expected icmpv6"
             }
-            SelectorTemplate::Fixed(to) => return Ok(to),
+            SelectorTemplate::Fixed(selector) => {
+                let written = text.split('[').next().and_then(|net| net.parse().ok());
+                return Ok(Self {
+                    selector,
+                    with_host_bits: written.filter(|net: &IpNet| *net != net.trunc()),
+                });
+            }
         };
         Err(format!("{text:?} {fault}"))
     }
 
     fn text(&self) -> String {
-        self.to_string()
+        self.selector.to_string()
     }
 }
 
@@ -233,9 +258,9 @@ impl Validator<'_> {
             let people = (table.users, table.groups, table.everybody);
             AccessRule {
                 audience: self.audience(&name, people, table.sources),
+                to: self.destinations(name.get_ref(), table.to),
+                from: self.destinations(name.get_ref(), table.from),
                 name: name.into_inner(),
-                to: table.to,
-                from: table.from,
                 except: table
                     .except
                     .into_iter()
@@ -246,6 +271,35 @@ impl Validator<'_> {
             }
         });
         rules.collect()
+    }
+
+    /// Refuses a host that is written with the prefix of its network, which would open all of that.
+    /// Where no policy in force is known, or it has this destination already, that is a warning.
+    fn destinations(&mut self, rule: &str, all: Vec<Spanned<Destination>>) -> Vec<TrafficSelector> {
+        for destination in &all {
+            let Destination {
+                selector,
+                with_host_bits: Some(net),
+            } = destination.get_ref()
+            else {
+                continue;
+            };
+            let has = |old: &AccessRule| {
+                old.name == rule && (old.to.contains(selector) || old.from.contains(selector))
+            };
+            let severity = match self.present {
+                Some(present) if !present.access.rules.iter().any(has) => Severity::Error,
+                _ => Severity::Warning,
+            };
+            let (host, network) = (net.addr(), net.trunc());
+            let what = format!(
+                "{net} can be read in two ways, expected {host} for that host, or {network} for its whole network"
+            );
+            self.problem(destination.span(), severity, what);
+        }
+        all.into_iter()
+            .map(|one| one.into_inner().selector)
+            .collect()
     }
 
     pub(crate) fn quotas(&mut self, tables: Named<QuotaTable>) -> Vec<Quota> {
@@ -337,8 +391,8 @@ impl Exporter<'_> {
             groups: typed(groups, Label),
             everybody,
             sources,
-            to,
-            from,
+            to: Destination::all(to),
+            from: Destination::all(from),
             except: except.into_iter().map(OuterNets::Net).collect(),
             expires: expires.map(Moment),
             before_sign_in,

@@ -76,6 +76,11 @@ impl Validator<'_> {
                     self.error(name.span(), what);
                 }
             }
+            // There may be very many users, and only those with addresses are blamed later.
+            let blamable = user_name(name.get_ref()).filter(|_| !user.addresses.is_empty());
+            let place = name.span().start;
+            self.names
+                .extend(blamable.map(|own| (("user", own), place)));
             let problem = match user_name(name.get_ref()) {
                 Some(name) => done
                     .insert(name, user)

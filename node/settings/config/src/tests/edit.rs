@@ -130,6 +130,23 @@ fn an_entry_stands_where_it_is_put() {
 }
 
 #[test]
+fn only_a_key_for_the_child_itself_adds_one() {
+    let settings = "children.lab.rekey_time = '2h'";
+    let update = |keys: &[&str]| Edit::Update {
+        keys: keys.iter().copied().map(str::to_owned).collect(),
+        settings: settings.parse().unwrap(),
+    };
+    let said = errors(Connections, "site", update(&["children.lab.rekey_time"]));
+    assert!(
+        said.contains("To add it, also set children.lab={}"),
+        "{said}"
+    );
+    let both = update(&["children.lab.rekey_time", "children.lab"]);
+    let policy = edited(Connections, "site", both, None).unwrap().policy;
+    assert!(policy.connection("site").unwrap().child("lab").is_some());
+}
+
+#[test]
 fn errors_name_their_keys() {
     let wrong = "dpd_delay = 'soon'\nchildren.'a b' = { local_ts = ['x'], modus = 1 }";
     let said = errors(Connections, "site", Edit::Replace(wrong.parse().unwrap()));

@@ -11,7 +11,7 @@ use super::{
     visit::{Visit, done},
 };
 use askama::Template;
-use evergate_proto::admin::{ApplyConfigResponse, ChangeOptions};
+use evergate_proto::admin::{ApplyConfigResponse, ChangeOptions, PolicyEffectKind};
 use prost::Message;
 use std::collections::BTreeSet;
 use tonic::Status;
@@ -39,6 +39,12 @@ impl Review {
     pub(super) fn ends_tunnels(&self) -> bool {
         self.effect.loss_count > 0 || self.effect.changes.iter().any(|change| change.ike_sas > 0)
     }
+
+    /// Whether people reach less than before, although their tunnels may stay up.
+    pub(super) fn takes_access_away(&self) -> bool {
+        let mut effects = self.effect.effects.iter();
+        effects.any(|effect| effect.kind() == PolicyEffectKind::AccessLost)
+    }
 }
 
 pub(super) enum Step {
@@ -48,7 +54,7 @@ pub(super) enum Step {
 }
 
 /// The options of the dry run. Its diff is with the present version, whatever others have changed
-/// since the form was opened. The review shows the tunnels of a gateway that would go, so the
+/// since the form was opened. The review shows the tunnels that would end, so the
 /// person's consent replaces `force`.
 pub(super) fn dry_run() -> ChangeOptions {
     ChangeOptions {
@@ -75,7 +81,8 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
     let follows_trial = visit.status.confirm_by_ms.is_some();
     let facts = [effect.loss_count > 0, follows_trial].map(u8::from);
     let warnings = effect.warnings.concat().into_bytes();
-    let diff = Vec::from_iter(diff.chain([facts.into(), warnings]));
+    let kinds = effect.effects.iter().flat_map(|e| e.kind.to_be_bytes());
+    let diff = Vec::from_iter(diff.chain([facts.into(), warnings, kinds.collect()]));
     let tag = visit.tag(input.chain(diff.iter().map(Vec::as_slice)));
     if !form.has("apply") || form.get("reviewed") != tag {
         return Step::Review(Review {

@@ -3,7 +3,7 @@
 use super::{
     entry,
     site::{
-        Violations, blame, check_identity, check_peer, networks, remote_networks, texts, weakness,
+        Violations, blame, check_identity, check_peer, host_networks, networks, texts, weakness,
     },
 };
 use crate::{config::DocumentError, lookup, peer_settings::whole_networks};
@@ -213,15 +213,7 @@ impl Updates {
                 .set(&["children", child, "local_ts"], texts(&parsed));
         }
         if differs(&new.remote_networks, &before.remote_networks) {
-            let checked = networks(&new.remote_networks).and_then(|all| {
-                let is_new = |net: &&IpNet| !before.remote_networks.contains(&net.to_string());
-                remote_networks(
-                    present,
-                    &new.name,
-                    all.iter().filter(is_new).copied().collect(),
-                )?;
-                Ok(texts(&all))
-            });
+            let checked = host_networks(&new.remote_networks).map(|all| texts(&all));
             let all = self
                 .wrong
                 .check("remote_networks", checked)

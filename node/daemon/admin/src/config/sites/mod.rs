@@ -9,6 +9,7 @@ pub(crate) use existing::{describe, uncarried};
 
 use super::{DocumentError, PolicyCall};
 use evergate_api::{AdminError, blocking};
+use evergate_changes::Origin;
 use evergate_config::{
     NamedFiles, PolicyTable,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -20,7 +21,7 @@ use evergate_proto::admin::{
     UpdateSiteRequest,
 };
 use evergate_provision::site_key;
-use site::Site;
+use site::{Site, blame};
 use std::sync::Arc;
 
 impl PolicyCall<'_> {
@@ -30,8 +31,10 @@ impl PolicyCall<'_> {
         request: AddSiteRequest,
     ) -> Result<AddSiteResponse, DocumentError> {
         let given = request.options.unwrap_or_default();
+        let name = request.name.clone();
         let plan = move |present: &Policy| added(present, &request);
-        let (applied, response) = self.change_whole(given, plan).await?;
+        let changed = self.change_whole(given, Origin::Addition, plan).await;
+        let (applied, response) = changed.map_err(|e| e.in_fields(|one| blame(&name, one)))?;
         Ok(AddSiteResponse {
             applied: Some(applied),
             ..response
@@ -44,8 +47,10 @@ impl PolicyCall<'_> {
         request: UpdateSiteRequest,
     ) -> Result<ApplyConfigResponse, DocumentError> {
         let given = request.options.unwrap_or_default();
+        let name = request.name.clone();
         let plan = move |present: &Policy| Ok((existing::updated(present, &request)?, ()));
-        Ok(self.change_whole(given, plan).await?.0)
+        let changed = self.change_whole(given, Origin::Edit, plan).await;
+        Ok(changed.map_err(|e| e.in_fields(|one| blame(&name, one)))?.0)
     }
 
     /// Removes a site.
@@ -56,7 +61,7 @@ impl PolicyCall<'_> {
         let given = request.options.unwrap_or_default();
         let plan =
             move |present: &Policy| removed(present, &request.name).map(|edited| (edited, ()));
-        Ok(self.change_whole(given, plan).await?.0)
+        Ok(self.change_whole(given, Origin::Edit, plan).await?.0)
     }
 
     /// Applies the policy that `plan` makes of the present one, unless the caller expects another
@@ -64,6 +69,7 @@ impl PolicyCall<'_> {
     pub(super) async fn change_whole<T: Send + 'static>(
         &self,
         given: ChangeOptions,
+        origin: Origin,
         plan: impl Fn(&Policy) -> Result<(Edited, T), DocumentError> + Send + Sync + 'static,
     ) -> Result<(ApplyConfigResponse, T), DocumentError> {
         let plan = &Arc::new(plan);
@@ -76,7 +82,7 @@ impl PolicyCall<'_> {
             let plan = Arc::clone(plan);
             blocking(move || plan(&present)).await?
         };
-        self.apply_plan(given, if_expected).await
+        self.apply_plan(given, origin, if_expected).await
     }
 }
 

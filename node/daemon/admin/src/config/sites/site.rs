@@ -11,7 +11,6 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,
 };
-use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{AddSiteRequest, AddSiteResponse};
 use evergate_provision::site_key::is_plain;
 use ipnet::{IpNet, Ipv4Net};
@@ -65,7 +64,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Refuses a site that would get in the way of an existing one, or that no peer could be.
+    /// Refuses a site whose name or peer is taken, or that no peer could be.
     pub(super) fn read(policy: &Policy, request: &AddSiteRequest) -> Result<Self, Vec<FieldError>> {
         let mut wrong = Violations::default();
         let name = &request.name;
@@ -93,9 +92,7 @@ impl Site {
             "local_networks",
             local_networks(policy, &request.local_networks),
         );
-        let remote =
-            networks(&request.remote_networks).and_then(|all| remote_networks(policy, name, all));
-        let remote = wrong.check("remote_networks", remote);
+        let remote = wrong.check("remote_networks", host_networks(&request.remote_networks));
         for (field, all) in [
             ("local_networks", &request.local_networks),
             ("remote_networks", &request.remote_networks),
@@ -310,23 +307,6 @@ pub(crate) fn own_networks(policy: &Policy) -> impl Iterator<Item = &IpNet> {
     gateways.flat_map(|gateway| gateway.outer.iter().chain(&gateway.inner))
 }
 
-/// Refuses networks behind a peer that would cut off hosts on a gateway's inner link.
-pub(super) fn remote_networks(
-    policy: &Policy,
-    site: &str,
-    all: Vec<IpNet>,
-) -> Result<Vec<IpNet>, String> {
-    for link in policy.gateways.iter().flat_map(|gateway| &gateway.inner) {
-        if let Some(net) = all.iter().find(|net| link.contains(*net)) {
-            return Err(format!(
-                "{net} is in {}, the gateway's own network",
-                link.trunc()
-            ));
-        }
-    }
-    unclaimed(policy, site, all)
-}
-
 fn check_name(policy: &Policy, name: &str, is_interface: bool) -> Result<(), String> {
     if name.is_empty() {
         Err("a name is needed".into())
@@ -425,7 +405,7 @@ fn source_towards(peer: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-pub(crate) fn networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
+pub(super) fn networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
     if !(1..=MAX_SITE_NETWORKS).contains(&texts.len()) {
         return Err(format!(
             "expected 1 to {MAX_SITE_NETWORKS} networks, such as 10.1.0.0/24"
@@ -450,52 +430,12 @@ pub(crate) fn local_networks(policy: &Policy, given: &[String]) -> Result<Vec<Ip
     }
 }
 
-/// Refuses networks that no host can have, and those that a pool has, or a connection or an
-/// interface other than the site's own.
-pub(crate) fn unclaimed(
-    policy: &Policy,
-    site: &str,
-    remote: Vec<IpNet>,
-) -> Result<Vec<IpNet>, String> {
+/// Networks for other hosts: behind a peer, or of a pool.
+pub(crate) fn host_networks(texts: &[String]) -> Result<Vec<IpNet>, String> {
+    let all = networks(texts)?;
     let is_special = |net: &&IpNet| net.addr().is_loopback() || net.addr().is_multicast();
-    if let Some(net) = remote.iter().find(is_special) {
-        return Err(format!("{net} is not a network of other hosts"));
+    match all.iter().find(is_special) {
+        Some(net) => Err(format!("{net} is not a network of other hosts")),
+        None => Ok(all),
     }
-    // A default route, as of a route-based tunnel, gives way to any network.
-    let clashes =
-        |taken: &IpNet| taken.prefix_len() > 0 && remote.iter().any(|net| overlap(net, taken));
-    let near = remote
-        .iter()
-        .flat_map(|net| policy.connections.overlapping(*net));
-    for other in near.filter(|other| other.name != site) {
-        let selectors = other.children.iter().flat_map(|child| &child.remote_ts);
-        let mut taken = selectors.flat_map(|selector| match selector {
-            SelectorTemplate::Fixed(selector) => selector.networks(),
-            SelectorTemplate::Dynamic { .. } => Vec::new(),
-        });
-        if let Some(net) = taken.find(clashes) {
-            return Err(format!(
-                "the connection {:?} leads to {net} already",
-                other.name
-            ));
-        }
-    }
-    for other in policy.interfaces.iter().filter(|other| other.name != site) {
-        if let Some(net) = other.routes.iter().copied().find(clashes) {
-            return Err(format!(
-                "the interface {:?} leads to {net} already",
-                other.name
-            ));
-        }
-    }
-    for pool in &policy.pools {
-        let taken = pool.networks();
-        if let Some(net) = remote
-            .iter()
-            .find(|net| taken.iter().any(|own| overlap(own, net)))
-        {
-            return Err(format!("the pool {:?} has addresses in {net}", pool.name));
-        }
-    }
-    Ok(remote)
 }

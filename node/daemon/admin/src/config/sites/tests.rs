@@ -73,7 +73,7 @@ fn all_wrong_fields_are_named_at_once() {
         ..request("acme")
     };
     let clashes = wrong_fields(&edited.policy, &renamed);
-    assert_eq!(clashes, ["vendor", "peer", "remote_networks"]);
+    assert_eq!(clashes, ["vendor", "peer"]);
     let hexadecimal = AddSiteRequest {
         secret: "0xabc".into(),
         ..request("")
@@ -141,7 +141,7 @@ fn a_changed_site_is_the_same_as_one_that_was_added_so() {
 }
 
 #[test]
-fn a_change_keeps_the_identity_of_a_moving_peer_and_the_networks_of_other_sites() {
+fn a_change_keeps_the_identity_of_a_moving_peer_and_those_of_other_sites() {
     let first = added(&parsed(""), &request("")).unwrap().0.policy;
     let other = AddSiteRequest {
         name: "other".into(),
@@ -158,18 +158,17 @@ fn a_change_keeps_the_identity_of_a_moving_peer_and_the_networks_of_other_sites(
     assert_eq!((&*site.peer, &*site.peer_id), ("", "192.0.2.1"));
     let clashing = UpdateSiteRequest {
         peer: Some(other.peer),
-        remote_networks: other.remote_networks,
         ..update()
     };
     let fields = |change| match existing::updated(&both, &change) {
         Err(DocumentError::Fields(all)) => Vec::from_iter(all.into_iter().map(|error| error.key)),
         _ => Vec::new(),
     };
-    assert_eq!(fields(clashing), ["peer", "remote_networks"]);
+    assert_eq!(fields(clashing), ["peer"]);
     let with_itself = UpdateSiteRequest {
         peer: Some("192.0.2.2".into()),
         peer_id: Some("branch.example".into()),
-        remote_networks: vec!["10.10.0.0/16".into()],
+        remote_networks: vec!["224.0.0.0/4".into()],
         ..update()
     };
     assert_eq!(fields(with_itself), ["peer", "remote_networks"]);
@@ -187,12 +186,29 @@ fn a_site_cannot_take_the_gateways_place() {
         hook: None,
         shared: false,
     }];
-    for network in ["10.10.2.64/26", "127.0.0.0/8"] {
-        let request = AddSiteRequest {
-            peer: "10.10.2.1".into(),
-            remote_networks: vec![network.into()],
-            ..request("")
+    let at_its_address = AddSiteRequest {
+        peer: "10.10.2.1".into(),
+        remote_networks: vec!["127.0.0.0/8".into()],
+        ..request("")
+    };
+    assert_eq!(
+        wrong_fields(&policy, &at_its_address),
+        ["peer", "remote_networks"]
+    );
+}
+
+#[test]
+fn a_fault_that_the_door_finds_is_that_of_a_field() {
+    let first = added(&parsed(""), &request("")).unwrap().0.policy;
+    for vendor in ["strongswan", "aws"] {
+        let other = AddSiteRequest {
+            name: "other".into(),
+            peer: "192.0.2.5".into(),
+            ..request(vendor)
         };
-        assert_eq!(wrong_fields(&policy, &request), ["peer", "remote_networks"]);
+        let both = added(&first, &other).unwrap().0.policy;
+        let faults = evergate_changes::added_faults(&first, &both).into_iter();
+        let fields = faults.map(|fault| blame("other", fault.into_field_error()).key);
+        assert_eq!(Vec::from_iter(fields), ["remote_networks"]);
     }
 }

@@ -1,88 +1,116 @@
 //! The SAs that lose their access under a policy, as the owners of their gateways will find.
 
-use evergate_config::PolicyTable;
-use evergate_gateway::{clock::calendar, service::authenticator::Authenticator};
+use crate::{ReadState, read::PIECE};
+use evergate_config::{PolicyTable, changes::TableChange};
 use evergate_ike::{
     certificate::KnownCrls,
     policy::{Policy, User},
     record::{AnyPhase, Record},
-    sa::{Judge, labels_affected},
+    sa::{Judge, Loss, Withdrawal, labels_affected},
 };
-use evergate_member::running::RunningMember;
-use evergate_proto::admin::{LostAccess, PolicyChange};
+use evergate_model::UnixMillis;
+use evergate_proto::admin::LostAccess;
 use std::{fmt::Display, sync::Arc};
 
 evergate_catalog::limits! {
     /// SAs that a change of policy lists as losing their access. Bounds the response; the others
     /// are counted.
-    pub(crate) const MAX_LOSSES: usize = 1000;
+    pub const MAX_LOSSES: usize = 1000;
 }
 
-/// Records judged between two turns of other tasks.
-pub(crate) const PIECE: usize = 64;
+/// An SA that must end.
+pub(crate) struct SaLoss {
+    pub(crate) record: Arc<Record>,
+    /// Our inbound SPI, if only this Child SA must end.
+    pub(crate) child: Option<u32>,
+    pub(crate) reason: Withdrawal,
+    /// Whether the change is the cause. Otherwise the SA's owner is about to end it anyway.
+    pub(crate) is_new: bool,
+}
 
 /// The SAs that a change of the policy can affect.
-pub(crate) async fn candidates(
-    node: &RunningMember,
+pub(super) fn candidates(
+    state: &impl ReadState,
     before: &Policy,
     after: &Policy,
 ) -> Vec<Arc<Record>> {
-    let Some(labels) = labels_affected(before, after) else {
-        return evergate_api::walk::all_sas(node).await;
-    };
-    node.replica.read(|state| {
-        let ids = state.sas_labelled(&labels).into_iter();
-        ids.filter_map(|id| state.sa(id).cloned()).collect()
-    })
+    if let Some(labels) = labels_affected(before, after) {
+        return state.read(|state| {
+            let ids = state.sas_labelled(&labels).into_iter();
+            ids.filter_map(|id| state.sa(id).cloned()).collect()
+        });
+    }
+    let mut all: Vec<Arc<Record>> = Vec::new();
+    loop {
+        let (count, last) = (all.len(), all.last().map(|record| record.id));
+        state.read(|state| all.extend(state.sas_after(last).take(PIECE).cloned()));
+        if all.len() == count {
+            return all;
+        }
+    }
 }
 
-/// Describes the first losses among these SAs, and counts all.
-pub(crate) async fn find(
-    node: &RunningMember,
-    policy: Arc<Policy>,
+/// The losses among these SAs.
+pub(super) fn losses(
+    state: &impl ReadState,
+    (before, after): (&Arc<Policy>, &Arc<Policy>),
     sas: &[Arc<Record>],
-) -> (Vec<LostAccess>, u64) {
-    let fetched = node.credentials.fetched_crls().borrow().clone();
-    let held = node.credentials.held_crls(&policy).await;
-    let judge = Judge::new(Arc::clone(&policy), KnownCrls { held, fetched });
-    let barred = node.replica.read(|state| state.barred_under(&policy));
-    let users = |name: &str| {
+    crls: KnownCrls,
+    now: UnixMillis,
+) -> Vec<SaLoss> {
+    if sas.is_empty() {
+        return Vec::new();
+    }
+    // The former policy is judged without the CRLs, since these may come with the change.
+    let former = judge(state, before, KnownCrls::default(), now);
+    let coming = judge(state, after, crls, now);
+    let mut all = Vec::new();
+    for record in sas {
+        let losses = coming(record);
+        let is_new = !losses.is_empty() && former(record).is_empty();
+        all.extend(losses.into_iter().map(|Loss { child, reason }| SaLoss {
+            record: Arc::clone(record),
+            child,
+            reason,
+            is_new,
+        }));
+    }
+    all
+}
+
+/// A function that gives the losses of a record under a policy.
+fn judge<'a>(
+    state: &'a impl ReadState,
+    policy: &'a Arc<Policy>,
+    crls: KnownCrls,
+    now: UnixMillis,
+) -> impl Fn(&Record) -> Vec<Loss> {
+    let judge = Judge::new(Arc::clone(policy), crls);
+    let barred = state.read(|state| state.barred_under(policy));
+    let users = move |name: &str| {
         if barred.contains(name) {
             return Some(User {
                 disabled: true,
                 ..User::default()
             });
         }
-        let added = || node.replica.read(|state| state.added_user(name).cloned());
+        let added = || state.read(|state| state.added_user(name).cloned());
         policy.users.get(name).cloned().or_else(added)
     };
-    let owners = |name: &str| node.replica.read(|state| state.device_owner(name));
-    let now = calendar();
-    let mut listed = Vec::new();
-    let mut count = 0;
-    for piece in sas.chunks(PIECE) {
-        for record in piece {
-            let losses = judge.losses(record, &users, &owners, now);
-            count += losses.len() as u64;
-            let fitting = losses.iter().take(MAX_LOSSES - listed.len());
-            listed.extend(fitting.filter_map(|loss| describe(record, loss.child, &loss.reason)));
-        }
-        tokio::task::yield_now().await;
-    }
-    sort(&mut listed);
-    (listed, count)
+    let owners = move |name: &str| state.read(|state| state.device_owner(name));
+    move |record| judge.losses(record, &users, &owners, now)
 }
 
 /// Sorts by connection and peer.
-pub(crate) fn sort(listed: &mut [LostAccess]) {
+pub fn sort(listed: &mut [LostAccess]) {
     listed.sort_by(|a, b| (&a.connection, &a.remote_id).cmp(&(&b.connection, &b.remote_id)));
 }
 
 /// Enters into the changes of gateways how many IKE SAs are at an outer address that the gateway
 /// loses, and returns a warning for each such gateway. The policy still admits these SAs, so
 /// nothing ends them, but their packets no longer arrive.
-pub(crate) fn count_stranded(
-    changes: &mut [PolicyChange],
+pub(super) fn count_stranded(
+    changes: &mut [TableChange],
     before: &Policy,
     after: &Policy,
     sas: &[Arc<Record>],
@@ -122,11 +150,7 @@ pub(crate) fn count_stranded(
 }
 
 /// Describes an established SA, or its Child SA with this inbound SPI.
-pub(crate) fn describe(
-    record: &Record,
-    child: Option<u32>,
-    reason: &dyn Display,
-) -> Option<LostAccess> {
+pub fn describe(record: &Record, child: Option<u32>, reason: &dyn Display) -> Option<LostAccess> {
     let sa = record.phase.established()?;
     Some(LostAccess {
         ike_sa: record.id.0,

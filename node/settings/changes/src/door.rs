@@ -1,0 +1,101 @@
+//! The function that admits a change, and the value that it returns.
+
+use crate::{Change, ReadState, Refused, consent, effects::Effects, guards, warnings};
+use evergate_config::changes::{self, TableChange};
+use evergate_ike::{certificate::KnownCrls, policy::Policy};
+use evergate_model::UnixMillis;
+use evergate_proto::admin::{LostAccess, PolicyEffect};
+use evergate_state::{Command, PolicyProposal};
+use std::sync::Arc;
+
+/// What a change does. Every entrance shows this.
+#[derive(Debug)]
+pub struct Review {
+    /// The policy after the change.
+    pub after: Arc<Policy>,
+    /// The entries that change.
+    pub changes: Vec<TableChange>,
+    /// The first SAs that lose their access.
+    pub losses: Vec<LostAccess>,
+    /// The number of all such SAs.
+    pub loss_count: u64,
+    /// The effects on people and networks.
+    pub effects: Vec<PolicyEffect>,
+    /// Consequences that are probably unintended.
+    pub warnings: Vec<String>,
+}
+
+/// A change that has passed the door. Nothing else can be proposed.
+#[derive(Debug)]
+pub struct Admitted {
+    proposal: PolicyProposal,
+    review: Review,
+}
+
+impl Admitted {
+    /// What the change does.
+    pub fn review(&self) -> &Review {
+        &self.review
+    }
+
+    /// Gives the change up, as a dry run does.
+    pub fn into_review(self) -> Review {
+        self.review
+    }
+
+    /// The version that the change replaces.
+    pub fn replaced_version(&self) -> u64 {
+        self.proposal.expected
+    }
+
+    /// The commands that make the change; see [`PolicyProposal::commands`].
+    #[expect(clippy::disallowed_methods, reason = "this is the door")]
+    pub fn commands(&self, random: u64) -> Vec<Command> {
+        self.proposal.clone().commands(random)
+    }
+}
+
+/// Runs all guards on a change, and works out its effects. `crls` are those that the member has for
+/// the resulting policy, and `now` is the calendar time.
+///
+/// # Errors
+/// If a guard refuses the change, or it ends tunnels that it does not name and is not forced.
+pub fn admit(
+    state: &impl ReadState,
+    change: Change,
+    crls: KnownCrls,
+    now: UnixMillis,
+) -> Result<Admitted, Refused> {
+    let after = Arc::new(change.resulting());
+    guards::check(state, &change, &after)?;
+    let mut review = Review {
+        changes: changes::between(&change.before, &after),
+        after: Arc::clone(&after),
+        losses: Vec::new(),
+        loss_count: 0,
+        effects: Vec::new(),
+        warnings: Vec::new(),
+    };
+    if change.origin.is_attended() && !review.changes.is_empty() {
+        let effects = Effects::of(state, (&change.before, &after), crls, now);
+        state.read(|state| changes::count_sas(&mut review.changes, &change.before, state.sas()));
+        let objection = consent::objection(&change, &review.changes, &effects.losses);
+        review.warnings = state.read(|state| warnings::of(state, &change, &after));
+        effects.enter_into(&mut review, &change.before);
+        if let Some(why) = objection.filter(|_| !change.force) {
+            return Err(Refused::Unforced {
+                why,
+                advice: consent::advice(change.origin),
+                review: Box::new(review),
+            });
+        }
+    }
+    let proposal = PolicyProposal {
+        expected: change.version,
+        before: change.before,
+        after,
+        author: change.author,
+        confirm_within: change.confirm_within,
+    };
+    Ok(Admitted { proposal, review })
+}

@@ -1,0 +1,76 @@
+//! The effects of a change: on tunnels, on what people reach, and on the protection of networks.
+
+mod networks;
+mod people;
+mod tunnels;
+
+pub(crate) use tunnels::SaLoss;
+pub use tunnels::{MAX_LOSSES, describe, sort};
+
+use crate::{ReadState, Review};
+use evergate_ike::{certificate::KnownCrls, policy::Policy, record::Record};
+use evergate_model::UnixMillis;
+use evergate_proto::admin::{PolicyEffect, PolicyEffectKind};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
+
+evergate_catalog::limits! {
+    /// People or networks that one effect of a change names. The others are counted.
+    const MAX_SUBJECTS: usize = 10;
+}
+
+/// All effects of a change.
+pub(crate) struct Effects {
+    /// The SAs that the change can affect.
+    sas: Vec<Arc<Record>>,
+    pub(crate) losses: Vec<SaLoss>,
+    others: Vec<PolicyEffect>,
+}
+
+impl Effects {
+    pub(crate) fn of(
+        state: &impl ReadState,
+        (before, after): (&Arc<Policy>, &Arc<Policy>),
+        crls: KnownCrls,
+        now: UnixMillis,
+    ) -> Self {
+        let sas = tunnels::candidates(state, before, after);
+        let mut others = people::effects(state, (before, after), &sas, now);
+        others.extend(networks::effects(before, after));
+        Self {
+            losses: tunnels::losses(state, (before, after), &sas, crls, now),
+            sas,
+            others,
+        }
+    }
+
+    pub(crate) fn enter_into(self, review: &mut Review, before: &Policy) {
+        let listed = self.losses.iter().take(MAX_LOSSES);
+        let listed = listed.filter_map(|loss| describe(&loss.record, loss.child, &loss.reason));
+        review.losses = listed.collect();
+        sort(&mut review.losses);
+        review.loss_count = self.losses.len() as u64;
+        review.effects = self.others;
+        let stranded =
+            tunnels::count_stranded(&mut review.changes, before, &review.after, &self.sas);
+        review.warnings.extend(stranded);
+    }
+}
+
+/// The effect on some people or networks, unless there are none. `sentence` gets their list.
+fn effect(
+    kind: PolicyEffectKind,
+    all: &BTreeSet<impl Display>,
+    sentence: impl FnOnce(&str) -> String,
+) -> Option<PolicyEffect> {
+    let subjects = Vec::from_iter(all.iter().take(MAX_SUBJECTS).map(ToString::to_string));
+    let list = match all.len() - subjects.len() {
+        0 => subjects.join(", "),
+        more => format!("{} and {more} more", subjects.join(", ")),
+    };
+    (!all.is_empty()).then(|| PolicyEffect {
+        kind: kind.into(),
+        count: all.len() as u64,
+        subjects,
+        text: sentence(&list),
+    })
+}

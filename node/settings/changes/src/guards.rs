@@ -1,0 +1,119 @@
+//! The guards of the door. A document may have only some tables, so these run on the whole policy
+//! that results.
+
+use crate::{Change, Origin, ReadState, Refused, added_faults};
+use evergate_config::{profile_conflicts, unknown_group};
+use evergate_ike::policy::{Policy, groups_in};
+use evergate_state::{MemberCapabilities, Refusal, State};
+
+/// Runs all guards.
+pub(crate) fn check(
+    state: &impl ReadState,
+    change: &Change,
+    after: &Policy,
+) -> Result<(), Refused> {
+    let before = &*change.before;
+    let current = state.read(State::policy_version);
+    if change.version != current {
+        let given = change.version;
+        return Err(Refusal::StalePolicy { given, current }.into());
+    }
+    check_interfaces(after)?;
+    check_pools(before, after)?;
+    let conflicts = profile_conflicts(after, after.algorithms);
+    if let Some(conflict) = conflicts.into_iter().next() {
+        return Err(conflict.into());
+    }
+    let exposure = state.read(|state| state.exposure().cloned());
+    if let Some(name) = exposure.and_then(|known| known.revived(before, after)) {
+        return Err(Refused::Exposed(name.to_owned()));
+    }
+    state.read(State::format_version).check_policy(after)?;
+    state.read(|state| check_sharing(state, after))?;
+    match change.origin {
+        Origin::Edit | Origin::Addition | Origin::Document => {
+            check_paths(before, after)?;
+            state.read(|state| check_groups(state, after))?;
+        }
+        Origin::Reload | Origin::Start => state.read(|state| check_groups(state, after))?,
+        // These paths and groups have passed the door before.
+        Origin::Rollback | Origin::Upkeep => {}
+    }
+    match added_faults(before, after) {
+        faults if faults.is_empty() => Ok(()),
+        faults => Err(Refused::Faults(faults)),
+    }
+}
+
+/// Without its interface, nothing would keep a child's traffic from leaving in the clear.
+fn check_interfaces(policy: &Policy) -> Result<(), Refused> {
+    let is_missing = |name: &&String| policy.interfaces.iter().all(|i| i.name != **name);
+    for connection in policy.connections.representatives() {
+        let children = connection.children.iter();
+        let mut named = children.filter_map(|child| child.interface.as_ref());
+        if let Some(interface) = named.find(is_missing) {
+            return Err(Refused::NoInterface {
+                interface: interface.clone(),
+                connection: connection.name.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a connection whose pool is missing, unless that was so before.
+fn check_pools(before: &Policy, after: &Policy) -> Result<(), Refused> {
+    for connection in after.connections.representatives() {
+        let former = before.connection(&connection.name);
+        let was_missing = |pool: &String| {
+            before.pool(pool).is_none() && former.is_some_and(|c| c.pools.contains(pool))
+        };
+        let is_lost = |pool: &&String| after.pool(pool).is_none() && !was_missing(pool);
+        if let Some(pool) = connection.pools.iter().find(is_lost) {
+            return Err(Refused::NoPool {
+                pool: pool.clone(),
+                connection: connection.name.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a shared gateway while a member's data plane cannot relay.
+fn check_sharing(state: &State, policy: &Policy) -> Result<(), Refused> {
+    let mut members = state.members();
+    let unable = members.find(|(_, m)| !m.capabilities.has(MemberCapabilities::RELAY));
+    match policy.gateways.iter().find(|g| g.shared).zip(unable) {
+        Some((gateway, (member, _))) => Err(Refused::NoRelay {
+            gateway: gateway.name.clone(),
+            member: member.to_owned(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a CRL at a path that the policy does not have yet. Only the own file of a standalone
+/// member may name one: in a cluster it would not be replicated, and a caller must not make a
+/// member read a local file.
+fn check_paths(before: &Policy, after: &Policy) -> Result<(), Refused> {
+    let is_known = |uri: &String| before.authorities.iter().any(|a| a.crl_uris.contains(uri));
+    let mut uris = after.authorities.iter().flat_map(|a| &a.crl_uris);
+    match uris.find(|uri| uri.starts_with("file:") && !is_known(uri)) {
+        None => Ok(()),
+        Some(uri) => Err(Refused::LocalPath(uri.clone())),
+    }
+}
+
+/// Refuses to give a user a group that nothing names, which is probably misspelt.
+fn check_groups(state: &State, policy: &Policy) -> Result<(), Refused> {
+    let known = groups_in(&policy.connections, &policy.pools, &policy.access);
+    for (name, user) in policy.users.difference(&state.policy().users) {
+        let had = state.user_entry(name).map_or(&[][..], |user| &user.groups);
+        let new = user.groups.iter().filter(|group| !had.contains(group));
+        if let Some(problem) = unknown_group(new, &known) {
+            let user = name.clone();
+            return Err(Refused::NoGroup { user, problem });
+        }
+    }
+    Ok(())
+}

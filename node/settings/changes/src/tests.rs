@@ -1,0 +1,255 @@
+use crate::{Admitted, Change, Origin, Refused, added_faults, admit, faults_of};
+use evergate_config::parse;
+use evergate_ike::{certificate::KnownCrls, policy::Policy};
+use evergate_model::UnixMillis;
+use evergate_state::{Command, Entry, MemberCapabilities, State};
+use std::sync::Arc;
+
+fn parsed(text: &str) -> Policy {
+    parse(text, ".".as_ref()).unwrap().policy
+}
+
+/// A connection to the peer `NAME.test`. `more` are further keys of its child.
+fn site(name: &str, remote: &str, more: &str) -> String {
+    format!(
+        "[connections.{name}]\nremote.id = '{name}.test'\nalways_up = true\n\
+         [connections.{name}.children.net]\nlocal_ts = ['192.168.0.0/24']\nremote_ts = ['{remote}']\n{more}\n"
+    )
+}
+
+fn blamed(before: &str, after: &str) -> Vec<String> {
+    let faults = added_faults(&parsed(before), &parsed(after)).into_iter();
+    faults.map(|fault| fault.into_field_error().key).collect()
+}
+
+fn apply(state: &mut State, commands: Vec<Command>) {
+    let at = UnixMillis(0);
+    state.apply(&Entry { at, commands });
+}
+
+/// A state whose policy has not passed the door, like that of an earlier release.
+fn state_with(text: &str) -> State {
+    let mut state = State::new();
+    let set = Command::SetPolicy {
+        author: String::new(),
+        expected: 0,
+        policy: Arc::new(parsed(text)),
+    };
+    apply(&mut state, vec![set]);
+    state
+}
+
+fn document(state: &State, text: &str, origin: Origin) -> Change {
+    let config = parse(text, ".".as_ref()).unwrap();
+    let before = (state.policy_version(), Arc::clone(state.policy()));
+    Change {
+        tables: config.present_tables,
+        ..Change::whole(before, config.policy, origin, "test")
+    }
+}
+
+fn at_door(state: &State, change: Change) -> Result<Admitted, Refused> {
+    admit(state, change, KnownCrls::default(), UnixMillis(0))
+}
+
+fn effects(before: &str, after: &str) -> Vec<String> {
+    let state = state_with(before);
+    let admitted = at_door(&state, document(&state, after, Origin::Edit)).unwrap();
+    let effects = admitted.into_review().effects.into_iter();
+    effects.map(|effect| effect.text).collect()
+}
+
+const GATEWAY: &str = "[gateways.g]\nouter = ['192.0.2.2/24']\ninner = ['192.168.0.1/24']\n";
+
+#[test]
+fn two_peers_cannot_have_one_network() {
+    let acme = site("acme", "10.0.0.0/24", "");
+    for network in ["10.0.0.0/24", "10.0.0.64/26", "10.0.0.0/8", "10.0.0.9[tcp]"] {
+        let globex = site("globex", network, "");
+        for both in [format!("{acme}{globex}"), format!("{globex}{acme}")] {
+            let key = "connections.globex.children.net.remote_ts";
+            assert_eq!(blamed(&acme, &both), [key], "{network}");
+            assert_eq!(faults_of(&parsed(&both)).len(), 1);
+        }
+    }
+    let defaults = site("a", "0.0.0.0/0", "") + &site("b", "0.0.0.0/0", "");
+    assert_eq!(blamed("", &defaults).len(), 1);
+}
+
+#[test]
+fn tunnels_that_belong_together_or_are_kept_apart_may_overlap() {
+    let acme = site("acme", "10.0.0.0/24", "");
+    let plain = site("globex", "10.0.0.0/24", "");
+    for globex in [
+        site("globex", "10.0.0.0/24", "priority = 2"),
+        site("globex", "10.0.0.0/24", "mark_out = '0x100/0xf00'"),
+        site("globex", "10.0.0.0/24", "interface = 'i'\n[interfaces.i]"),
+        site("globex", "0.0.0.0/0", ""),
+        plain.replace("globex.test", "acme.test"),
+        plain.replace("globex.test", "*.test"),
+        plain.replace("192.168.0.0", "192.168.1.0"),
+        plain.replace("always_up", "disabled"),
+    ] {
+        assert_eq!(
+            blamed(&acme, &format!("{acme}{globex}")),
+            [""; 0],
+            "{globex}"
+        );
+    }
+}
+
+#[test]
+fn pools_routes_and_the_gateways_network_are_claims_too() {
+    let acme = site("acme", "10.0.0.0/16", "");
+    let pool = "[pools.p]\naddrs = '10.0.9.0/24'\n";
+    let routed = "[interfaces.i]\nroutes = ['10.0.8.0/21']\n";
+    let remote_ts = "connections.acme.children.net.remote_ts";
+    for (before, added, key) in [
+        (&acme[..], pool, "pools.p.addrs"),
+        (pool, &acme[..], remote_ts),
+        (&acme[..], routed, "interfaces.i.routes"),
+        (routed, &acme[..], remote_ts),
+        (routed, pool, "pools.p.addrs"),
+        (
+            routed,
+            &routed.replace(".i]", ".j]").replace("/21", "/24")[..],
+            "interfaces.j.routes",
+        ),
+        (GATEWAY, &site("acme", "192.168.0.64/26", "")[..], remote_ts),
+    ] {
+        assert_eq!(blamed(before, &format!("{before}{added}")), [key]);
+    }
+    let hub = site("acme", "10.0.0.0/16", "priority = 1") + pool + routed;
+    assert_eq!(blamed("", &hub), ["interfaces.i.routes"]);
+}
+
+#[test]
+fn a_stored_fault_stands_in_the_way_of_no_other_change() {
+    let with = |network, more| site("acme", "10.0.0.0/16", more) + &site("globex", network, "");
+    let stored = with("10.0.0.0/23", "");
+    assert!(blamed(&stored, &with("10.0.0.0/23", "rekey_time = '2h'")).is_empty());
+    assert!(blamed(&stored, &with("10.0.0.0/24", "")).is_empty());
+    assert_eq!(blamed(&stored, &with("10.0.0.0/22", "")).len(), 1);
+}
+
+#[test]
+fn a_fixed_address_is_no_servers() {
+    let base = format!(
+        "{GATEWAY}[pools.p]\naddrs = '192.168.0.200-192.168.0.250'\ndns = ['10.1.0.53']\n\
+         [access.r]\neverybody = true\nto = ['10.1.0.10[tcp/22]', '192.168.0.201']\n"
+    );
+    let with = |address| format!("{base}[users.Carol]\naddresses = ['{address}']\n");
+    for server in ["10.1.0.53", "10.1.0.10", "192.168.0.10"] {
+        assert_eq!(blamed(&base, &with(server)), ["users.carol.addresses"]);
+        let config = parse(&with(server), ".".as_ref()).unwrap();
+        assert_eq!(
+            faults_of(&config.policy)[0]
+                .located_in(&config)
+                .unwrap()
+                .line,
+            10
+        );
+    }
+    for free in ["192.168.0.201", "10.98.0.7"] {
+        assert!(blamed(&base, &with(free)).is_empty());
+    }
+}
+
+#[test]
+fn a_rule_must_be_able_to_match() {
+    let rule =
+        |except| format!("[access.r]\neverybody = true\nto = ['10.1.0.0/23']\nexcept = {except}");
+    let void = rule("['10.1.0.0/24', '10.1.1.0/24']");
+    assert_eq!(blamed("", &void), ["access.r.except"]);
+    assert!(blamed(&void, &void).is_empty());
+    assert!(blamed("", &rule("['10.1.0.0/24']")).is_empty());
+}
+
+#[test]
+fn every_origin_meets_the_same_guards() {
+    let acme = site("acme", "10.0.0.0/24", "");
+    let routed = site("cloud", "0.0.0.0/0", "interface = 'i'\n[interfaces.i]");
+    let mut state = state_with(&format!("{GATEWAY}{acme}{routed}"));
+    let (member, incarnation) = ("m".to_owned(), 1);
+    let register = Command::RegisterMember {
+        member: member.clone(),
+        incarnation,
+    };
+    let describe = Command::DescribePlane {
+        member,
+        incarnation,
+        capabilities: MemberCapabilities::ALL.without(MemberCapabilities::RELAY),
+    };
+    apply(&mut state, vec![register, describe]);
+    let shared = "[gateways.g]\nouter = ['192.0.2.2/32']\nshared = true";
+    let overlap = acme.clone() + &site("globex", "10.0.0.0/24", "");
+    use Origin::*;
+    for origin in [Edit, Addition, Document, Rollback, Reload, Start, Upkeep] {
+        for (text, reason) in [
+            (&overlap[..], "\"acme\" leads to 10.0.0.0/24 already"),
+            ("[interfaces.other]", "removes the interface \"i\""),
+            ("[connections.c]\npools = ['p']", "names pool \"p\""),
+            (shared, "member m cannot relay"),
+        ] {
+            let change = Change {
+                force: true,
+                ..document(&state, text, origin)
+            };
+            let refused = at_door(&state, change).unwrap_err().to_string();
+            assert!(refused.contains(reason), "{origin:?}: {refused}");
+        }
+    }
+}
+
+#[test]
+fn a_site_that_is_only_left_out_needs_force() {
+    let state = state_with(&site("acme", "10.0.0.0/24", ""));
+    let other = site("globex", "10.1.0.0/24", "");
+    let needs_force = |origin, force| {
+        let change = Change {
+            force,
+            ..document(&state, &other, origin)
+        };
+        matches!(at_door(&state, change), Err(Refused::Unforced { .. }))
+    };
+    for origin in [Origin::Document, Origin::Reload] {
+        assert!(needs_force(origin, false) && !needs_force(origin, true));
+    }
+    assert!(!needs_force(Origin::Edit, false) && !needs_force(Origin::Start, false));
+}
+
+#[test]
+fn networks_that_lose_or_get_protection_are_named() {
+    let said = effects(&site("a", "10.0.0.0/24", ""), &site("b", "10.1.0.0/24", ""));
+    let expected = [
+        "packets to 10.0.0.0/24 lose their protection, and can leave in the clear",
+        "packets to 10.1.0.0/24 are routed into tunnels",
+    ];
+    assert_eq!(said, expected);
+    assert!(effects(&site("a", "10.0.0.0/24", ""), &site("b", "10.0.0.0/24", "")).is_empty());
+}
+
+#[test]
+fn people_who_reach_less_or_more_are_counted() {
+    let with = |rules: &str| {
+        format!(
+            "[connections.people]\npools = ['p']\naccess_rules = true\nremote.auth = 'eap-mschapv2'\n\
+             children.net.local_ts = ['10.1.0.0/16']\n[pools.p]\naddrs = '10.99.0.0/24'\n\
+             [users.alice]\ngroups = ['staff']\n[users.bob]\n[users.eve]\ndisabled = true\n\
+             [access.staff]\ngroups = ['staff']\nto = ['10.1.1.0/24']\n{rules}"
+        )
+    };
+    let everybody = |to| with(&format!("[access.all]\neverybody = true\nto = ['{to}']"));
+    let (narrow, wide) = (everybody("10.1.1.0/24"), everybody("10.1.0.0/16"));
+    assert_eq!(
+        effects(&wide, &with("")),
+        ["2 users will reach less: alice, bob"]
+    );
+    assert_eq!(effects(&narrow, &with("")), ["1 user will reach less: bob"]);
+    assert_eq!(effects(&with(""), &narrow), ["1 user will reach more: bob"]);
+    let excepted = wide.clone() + "\nexcept = ['10.1.2.0/24']";
+    assert_eq!(
+        effects(&wide, &excepted),
+        ["2 users will reach less: alice, bob"]
+    );
+}

@@ -1,0 +1,56 @@
+//! Consequences of a change that are probably unintended, but no reason to refuse it.
+
+use crate::Change;
+use evergate_config::review;
+use evergate_ike::policy::{AccessShift, Policy, User};
+use evergate_state::{Bar, State};
+
+evergate_catalog::limits! {
+    /// Suspended users that the warning of `config apply` names. `ctl user list` shows all.
+    const MAX_NAMED: usize = 20;
+}
+
+/// The warnings about a change that results in the policy `after`.
+pub(crate) fn of(state: &State, change: &Change, after: &Policy) -> Vec<String> {
+    let mut all = suspended(state, after);
+    all.extend(returning(state, after));
+    all.extend(review::widenings(&change.before, after));
+    all.extend(review::confinements(&change.before, after));
+    if change.confirm_within.is_none() && state.policy_trial().is_some() {
+        all.push("warning: this change also confirms the one before it".to_owned());
+    }
+    all
+}
+
+/// Users who would gain access because the policy takes a connection away from them.
+fn suspended(state: &State, policy: &Policy) -> Vec<String> {
+    let warning = |(name, _, shift)| match shift {
+        AccessShift::Widened { lost, instead } => Some(format!(
+            "warning: user {name:?} is suspended: the user loses connection {lost:?}, and would \
+             get connection {instead:?} with other networks; `ctl user enable` accepts that"
+        )),
+        _ => None,
+    };
+    let mut suspended = state.access_under(policy).filter_map(warning).fuse();
+    let mut all: Vec<String> = suspended.by_ref().take(MAX_NAMED).collect();
+    if let more @ 1.. = suspended.count() {
+        all.push(format!("warning: {more} more users are suspended"));
+    }
+    all
+}
+
+/// Users who were removed or disabled, and whom the policy admits again.
+fn returning<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = String> {
+    let returns = move |(name, user): &(&String, &User)| {
+        !user.disabled
+            && !state.has_expired(name)
+            && state.is_barred(name)
+            && state.bar(name) != Some(Bar::Suspended)
+    };
+    let changed = policy.users.difference(&state.policy().users);
+    changed.filter(returns).take(MAX_NAMED).map(|(name, _)| {
+        format!(
+            "warning: user {name:?} was removed or disabled, and this policy has the user enabled"
+        )
+    })
+}
