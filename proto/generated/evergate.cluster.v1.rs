@@ -71,6 +71,12 @@ pub struct HelloReply {
     /// and the one that it is to use next.
     #[prost(bytes = "bytes", tag = "6")]
     pub keys: ::prost::bytes::Bytes,
+    /// The version of the policy that the responder has applied; 0 if it has no state.
+    #[prost(uint64, tag = "7")]
+    pub policy_version: u64,
+    /// The number of the last entry in the responder's audit log.
+    #[prost(uint64, tag = "8")]
+    pub audit_number: u64,
 }
 /// A host without credentials asks for them. This is no gRPC call: see the module `enrolment` of
 /// evergate-interconnect.

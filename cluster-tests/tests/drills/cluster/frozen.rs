@@ -9,10 +9,14 @@ use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, secs, until};
 use evergate_testkit::frozen::{FULL, entries, releases, root};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The names of the frozen releases that are older than the previous one.
 const MIGRATED: [&str; 3] = ["0.1.0", "50ab78d8", OLDER];
+
+/// The member of a frozen cluster of three that lacks its last changes.
+const BEHIND: usize = 2;
 
 /// The exit status after which systemd does not start a member again.
 const WILL_NOT_START: i32 = 78;
@@ -124,6 +128,11 @@ fn a_standalone_member_without_a_snapshot_migrates_by_itself() -> Result<()> {
 fn refuses_to_start(frozen: &mut Frozen, n: usize) -> Result<()> {
     let said = refused(frozen.member(n).check())?.to_string();
     ensure!(said.contains("evergate recover"), "{said}");
+    ends_with(frozen, n, "evergate recover")
+}
+
+/// Starts a member, which must give up for good with these words.
+fn ends_with(frozen: &mut Frozen, n: usize, words: &str) -> Result<()> {
     frozen.spawn(n)?;
     let member = frozen.member(n);
     let mut status = None;
@@ -133,16 +142,12 @@ fn refuses_to_start(frozen: &mut Frozen, n: usize) -> Result<()> {
     })?;
     let log = member.log()?;
     let is_refusal = status.and_then(|status| status.code()) == Some(WILL_NOT_START);
-    ensure!(
-        is_refusal && log.contains("evergate recover"),
-        "{status:?}: {log}"
-    );
+    ensure!(is_refusal && log.contains(words), "{status:?}: {log}");
     member.wait_for_end()
 }
 
 #[drill]
 fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()> {
-    const BEHIND: usize = 2;
     let mut frozen = unpack(&root().join(FULL).join(OLDER), Shape::Three)?;
     (0..MEMBERS).try_for_each(|n| refuses_to_start(&mut frozen, n))?;
 
@@ -170,6 +175,37 @@ fn three_members_of_an_older_release_go_on_from_the_most_advanced() -> Result<()
     // Only the members that have rejoined are left to serve.
     frozen.member(first).stop()?;
     frozen.admits_the_same()?;
+    frozen.finish();
+    Ok(())
+}
+
+#[drill]
+fn a_migration_of_the_member_that_is_behind_is_noticed_and_undone() -> Result<()> {
+    let mut frozen = unpack(&root().join(FULL).join(OLDER), Shape::Three)?;
+    let recover = ["recover", "--the-others-are-gone"];
+    frozen.member(BEHIND).offline(&recover)?;
+    frozen.member(0).offline(&recover)?;
+    frozen.spawn(BEHIND)?;
+    until(secs(60), "the member that is behind serves", || {
+        frozen.member(BEHIND).ctl(&["status"]).map(|_| true)
+    })?;
+    // The first has been migrated too, and the second has not.
+    for n in [0, 1] {
+        ends_with(&mut frozen, n, "changes that the migrated cluster lacks")?;
+    }
+
+    frozen.member(BEHIND).stop()?;
+    let state = frozen.member(BEHIND).dir().join("state");
+    let mistaken = state.with_extension("mistaken");
+    fs::rename(&state, &mistaken)?;
+    fs::rename(mistaken.join("before-migration"), &state)?;
+    frozen.spawn(0)?;
+    until(secs(60), "the first member has all", || {
+        frozen.lists_the_same(0).map(|()| true)
+    })?;
+    frozen.spawn(1)?;
+    frozen.start(BEHIND, MEMBERS)?;
+    frozen.lists_the_same(BEHIND)?;
     frozen.finish();
     Ok(())
 }

@@ -141,6 +141,15 @@ pub enum JoinError {
          release still starts from it. {MIGRATION_STEP}"
     )]
     NotMigrated,
+    /// The cluster was migrated from a member that lacked changes which this one has.
+    #[error(
+        "it has changes that the migrated cluster lacks, since that was migrated from a member \
+         that was behind. To keep them, stop the other members, replace the contents of their \
+         state_dir by those of its folder before-migration, run `evergate recover \
+         --the-others-are-gone` here, and start this member first. To give them up, run `evergate \
+         reset` and `evergate join` here"
+    )]
+    AheadOfMigration,
     /// Another member runs a release before 0.2.0.
     #[error(
         "another member runs a release before 0.2.0, with which this one cannot run. \
@@ -164,7 +173,10 @@ impl JoinError {
     /// Whether only another release or a migration can help, and no further start.
     pub fn needs_other_release(&self) -> bool {
         match self {
-            Self::NotMigrated | Self::OlderMembers | Self::Store(StoreError::Format { .. }) => true,
+            Self::NotMigrated
+            | Self::AheadOfMigration
+            | Self::OlderMembers
+            | Self::Store(StoreError::Format { .. }) => true,
             Self::SnapshotContent { source, .. } => source.is_of_other_release(),
             _ => false,
         }

@@ -346,7 +346,7 @@ async fn start_transport(
             own: (config.name.clone(), tls.clone()),
             admission: JoinAdmission::new(known.clone(), Arc::clone(shared), config.name.clone()),
             opener: Arc::new(Mutex::new(Sealer::new(shared.ring.clone())?)),
-            format_version: shared.format_version,
+            shared: Arc::clone(shared),
             services: services.clone(),
             generation_guard: generation_guard.clone(),
             copy_guard: Arc::clone(&copy_guard),

@@ -4,7 +4,8 @@
 //! member, and otherwise by `evergate recover`. That generation lists the other members as
 //! learners. Each of them finds that out when it starts, sets its own copy aside, and rejoins like
 //! a member that has lost its disk. So does a second migrated copy that finds the first
-//! running. [`Migration`] knows the old formats.
+//! running. A copy that has changes which the migrated one lacks is not set aside, and does not
+//! start. [`Migration`] knows the old formats.
 
 use super::{
     JoinConfig, JoinError, OfflineStore, RaftConfig,
@@ -27,7 +28,7 @@ use evergate_catalog::log;
 use evergate_files::{Readers, write_anew};
 use evergate_model::UnixMillis;
 use evergate_proto::cluster::HelloRequest;
-use evergate_state::Migration;
+use evergate_state::{Migration, State};
 use evergate_store::{
     Generation, KEPT, KeyRing, Meta, OpenedStore, Storage, Successor,
     seal::{BlobKind, Sealer},
@@ -48,6 +49,42 @@ const CONTACTS: &str = "rejoin";
 
 /// Pause before an arbiter asks the others again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+/// How far a state has come in what operators have changed. The length of a log does not tell: with
+/// traffic, members that are stopped one after the other always differ in that.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    pub(crate) policy_version: u64,
+    pub(crate) audit_number: u64,
+}
+
+impl Progress {
+    pub(crate) fn of(state: &State) -> Self {
+        Self {
+            policy_version: state.policy_version(),
+            audit_number: state
+                .audit_log()
+                .next_back()
+                .map_or(0, |(number, _)| number),
+        }
+    }
+
+    /// Whether this state has a change that another lacks. An arbiter has no state to compare.
+    fn is_ahead_of(self, other: Self) -> bool {
+        other.policy_version > 0
+            && (self.policy_version > other.policy_version
+                || self.audit_number > other.audit_number)
+    }
+}
+
+/// The other members that answer, and that list this member.
+#[derive(Default)]
+struct Running {
+    /// The latest of their generations.
+    generation: Option<Generation>,
+    /// The furthest that any has come.
+    progress: Progress,
+}
 
 /// What a store has, as far as that can be told without applying its log.
 pub(super) struct Inspection {
@@ -149,20 +186,33 @@ pub(super) async fn open(config: &mut RaftConfig) -> Result<OpenedStore, JoinErr
         return Ok(config.storage.open()?);
     }
     let own = meta.generation;
-    let is_outdated = if found.migration.is_some() {
-        latest_generation(config, &listed).await? > Some(own)
+    let later = if found.migration.is_some() {
+        let running = ask_others(config, &listed).await?;
+        (running.generation > Some(own)).then_some(running.progress)
     } else if found.is_of_older_arbiter(meta) {
-        await_generation(config, &listed).await? > own
+        (await_generation(config, &listed).await? > own).then(Progress::default)
     } else if meta.starts == 0 && listed.nodes.len() > 1 {
         // This copy is migrated and has never run. It must not supersede one that has.
-        let running = latest_generation(config, &listed).await?;
-        running.is_some_and(|running| running != own && running.number >= own.number)
+        let running = ask_others(config, &listed).await?;
+        let supersedes = |other: Generation| other != own && other.number >= own.number;
+        running
+            .generation
+            .is_some_and(supersedes)
+            .then_some(running.progress)
     } else {
-        false
+        None
     };
-    if is_outdated {
-        set_aside(config, &dir, &listed)?;
-        drop(opened);
+    if let Some(theirs) = later {
+        if is_arbiter(meta.node) {
+            set_aside(config, &dir, &listed)?;
+            drop(opened);
+        } else {
+            let stored = OfflineStore::load(opened, &config.storage, &ring).await?;
+            if stored.read(Progress::of).is_ahead_of(theirs) {
+                return Err(JoinError::AheadOfMigration);
+            }
+            set_aside(config, &dir, &listed)?;
+        }
         let opened = config.storage.open()?;
         use_contacts(config, &dir)?;
         return Ok(opened);
@@ -178,7 +228,7 @@ fn now() -> UnixMillis {
     UnixMillis(since.map_or(0, |since| since.as_millis().try_into().unwrap_or(0)))
 }
 
-/// Repeats [`latest_generation`] until there is an answer. Only the others can tell an arbiter
+/// Repeats [`ask_others`] until there is an answer. Only the others can tell an arbiter
 /// whether its copy is out of date, and until one of them runs it has nothing to vote on.
 async fn await_generation(
     config: &mut RaftConfig,
@@ -186,7 +236,7 @@ async fn await_generation(
 ) -> Result<Generation, JoinError> {
     let mut is_said = false;
     loop {
-        if let Some(latest) = latest_generation(config, listed).await? {
+        if let Some(latest) = ask_others(config, listed).await?.generation {
             return Ok(latest);
         }
         if !std::mem::replace(&mut is_said, true) {
@@ -199,13 +249,9 @@ async fn await_generation(
     }
 }
 
-/// The latest generation of the other members that answer and that list this member.
-async fn latest_generation(
-    config: &mut RaftConfig,
-    listed: &MemberList,
-) -> Result<Option<Generation>, JoinError> {
+async fn ask_others(config: &mut RaftConfig, listed: &MemberList) -> Result<Running, JoinError> {
     let Some((tls, interconnect)) = open_transport(config)? else {
-        return Ok(None);
+        return Ok(Running::default());
     };
     config.interconnect = Some(InterconnectSource::Other(Arc::clone(&interconnect)));
     let others = others(&config.members, listed, &config.name);
@@ -227,18 +273,18 @@ async fn latest_generation(
         let request = request.clone();
         async move { peer.hello(request).await.ok() }
     });
-    let mut latest = None;
+    let mut running = Running::default();
     for reply in join_all(asked).await.into_iter().flatten() {
         ensure_compatible(&reply.members)?;
         // A member that has set its own copy aside has no generation yet.
-        latest = latest.max(
-            reply
-                .generation
-                .is_some()
-                .then(|| from_proto(reply.generation)),
-        );
+        let generation = reply.generation.is_some();
+        let generation = generation.then(|| from_proto(reply.generation));
+        running.generation = running.generation.max(generation);
+        let furthest = &mut running.progress;
+        furthest.policy_version = furthest.policy_version.max(reply.policy_version);
+        furthest.audit_number = furthest.audit_number.max(reply.audit_number);
     }
-    Ok(latest)
+    Ok(running)
 }
 
 /// Refuses to work with the member that has sent this list, if its release is before 0.2.0.

@@ -8,6 +8,7 @@ use super::{
     vote_held,
 };
 use crate::{
+    context::ReplicaContext,
     plaintext::Plaintext,
     raft::{
         CopyKind,
@@ -22,6 +23,7 @@ use crate::{
         machine::Raft,
         member_list::{KnownMembers, MemberList, Peer},
         meta::{candidacy, vote_parts},
+        migration::Progress,
         proposer::log_batches,
         releases::RELEASE,
         renewals::VoterEnd,
@@ -37,7 +39,7 @@ use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,
 };
-use evergate_state::{Entry, FormatVersion, State};
+use evergate_state::{Entry, State};
 use evergate_store::{
     Generation, KeyRing,
     seal::{BlobKind, Sealer},
@@ -80,8 +82,8 @@ pub(crate) struct RpcHandler {
     pub(crate) admission: JoinAdmission,
     /// Unseals proposals to validate them before they are logged.
     pub(crate) opener: Arc<Mutex<Sealer>>,
-    /// The highest supported version of the replicated format.
-    pub(crate) format_version: FormatVersion,
+    /// This member's state, and the highest version of the replicated format that it supports.
+    pub(crate) shared: Arc<ReplicaContext>,
     /// Handlers for non-Raft calls.
     pub(crate) services: Services,
     /// The generation of this cluster.
@@ -230,7 +232,7 @@ impl RpcHandler {
             .lock()
             .open(BlobKind::Entry, batch.position(), &mut blob.0);
         let understood = long_work::run(batch.sealed.len() >= LARGE_ENTRY, || {
-            plain.map(|plain| Entry::decode(plain, self.format_version).is_ok())
+            plain.map(|plain| Entry::decode(plain, self.shared.format_version).is_ok())
         });
         match understood {
             Ok(true) => Ok(batch),
@@ -528,12 +530,15 @@ impl Member for RpcHandler {
         let members = encode(&self.known.latest())?;
         let generation = self.generation_guard.own.to_proto();
         let (name, tls) = &self.own;
+        let progress = self.shared.read(Progress::of);
         let mut reply = Response::new(HelloReply {
+            policy_version: progress.policy_version,
+            audit_number: progress.audit_number,
             forming,
             members,
             generation,
             release: RELEASE.to_owned(),
-            format_version: self.format_version.0.into(),
+            format_version: self.shared.format_version.0.into(),
             keys: encode(&tls.choose(|key| self.known.admits(name, key)))?,
         });
         if let Some(inquiry) = inquiry {
