@@ -188,7 +188,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
         ),
         (
             "site add part --remote-net 10.10.1.128/25",
-            "leads to 10.10.1.0/24 already",
+            "\"branch\" leads to 10.10.1.128/25 already",
         ),
         (
             "site add part --remote-net 10.99.0.0/24",

@@ -49,7 +49,8 @@ fn the_address_of_another_is_not_had_out_of_a_network() -> Result<()> {
     let mut peer = Connection::peer(3, V4);
     peer.local_ts = vec!["10.99.0.1/32".into()];
     let mut gateway = peer.mirrored();
-    // The configuration even names it.
+    // The configuration even names it, and declares that overlap with the pool as intended.
+    gateway.actions = "priority = 1".into();
     gateway.remote_ts = vec!["10.99.0.0/16".into(), "10.99.0.1/32".into()];
     let cause = "the peer requests traffic for 10.99.0.1, which is not its own address";
     wants((peer, gateway), "TS_UNACCEPTABLE", cause)

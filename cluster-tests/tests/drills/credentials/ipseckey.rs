@@ -164,7 +164,12 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
         by_dns("address", "192.0.2.1", ".")?,
         connection("pinned", ("gw.test", &own), &pinned),
     ];
-    let member = gateway(&lab, &policy.concat(), &[])?;
+    // One host plays all these peers, which therefore have the same network.
+    let ranked = |(n, text): (usize, &String)| {
+        text.replace("remote_ts", &format!("priority = {n}\nremote_ts"))
+    };
+    let policy = String::from_iter(policy.iter().enumerate().map(ranked));
+    let member = gateway(&lab, &policy, &[])?;
     let peer = StrongSwan::start(&lab, "peer1", Esp::InUdp, &[Connection::peer(1, V4)])?;
     for (id, key, refusal) in cases(&keys) {
         peer.load(&[Connection {

@@ -154,10 +154,10 @@ fn overlapping_selectors_take_nothing_from_the_narrower_peer() -> Result<()> {
     let mut three = Connection::peer(3, V4);
     three.local_ts = vec!["10.10.0.0/16".into()];
     three.remote_ts = vec!["10.10.2.0/24".into()];
-    let connections = [
-        (one.clone(), one.mirrored()),
-        (three.clone(), three.mirrored()),
-    ];
+    // A priority admits the overlap, but counts only among equal selectors.
+    let mut narrower = one.mirrored();
+    narrower.actions = "priority = 1".into();
+    let connections = [(one, narrower), (three.clone(), three.mirrored())];
     let crowd = Crowd::start(&connections, &[])?;
     crowd.peers[0].initiate("c1", "c1")?;
     let first = flow_of(&crowd.lab, 1, V4)?;
