@@ -5,7 +5,7 @@
 # NEVER BUILT: no container engine and no base image was available where this was written. It
 # follows the image of `helm/build-image --variant debian`, which is tested.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --package evergate --package evergated --package evergate-kubernetes \

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Drills make network namespaces, and boot systemd in containers.
       options: --privileged --shm-size=4g
     steps:

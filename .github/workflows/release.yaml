@@ -18,7 +18,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # The packages need a C library at least as new as this Debian's.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     env:
       EVERGATE_URL: ${{ github.server_url }}/${{ github.repository }}
     steps:

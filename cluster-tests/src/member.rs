@@ -549,10 +549,10 @@ fn program(name: &str, variable: &str) -> Result<String> {
     let path = match chosen.get(name).cloned().or_else(named) {
         Some(path) => path,
         None => {
-            // target/PROFILE/deps/drills-HASH, and the binary is two levels up.
+            // Cargo locks the directory of a profile, and puts the programs into it.
             let own = std::env::current_exe()?;
             own.ancestors()
-                .nth(2)
+                .find(|directory| directory.join(".cargo-lock").exists())
                 .context("no target directory")?
                 .join(name)
         }

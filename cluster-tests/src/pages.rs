@@ -27,7 +27,7 @@ impl Block {
         let text = self.text.replace("\\\n", " ");
         let is_host = |host: &str| host.bytes().all(|c| c.is_ascii_alphanumeric());
         let steps = text.lines().filter_map(|line| match &self.kind[..] {
-            "sh" => Some(("", line)).filter(|_| !line.is_empty() && !line.starts_with('#')),
+            "sh" => (!line.is_empty() && !line.starts_with('#')).then_some(("", line)),
             "console" => {
                 let as_root = line.split_once("# ").filter(|(host, _)| is_host(host));
                 as_root.or(line.strip_prefix("$ ").map(|command| ("", command)))

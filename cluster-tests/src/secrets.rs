@@ -22,7 +22,7 @@ pub fn keys(member: &Member) -> Result<BTreeSet<Vec<u8>>> {
 }
 
 fn unhex(text: &str) -> Result<Vec<u8>> {
-    let pairs = text.as_bytes().chunks_exact(2);
+    let pairs = text.as_bytes().as_chunks::<2>().0.iter();
     pairs
         .map(|pair| Ok(u8::from_str_radix(std::str::from_utf8(pair)?, 16)?))
         .collect()

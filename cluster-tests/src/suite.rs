@@ -79,7 +79,6 @@ pub(crate) fn has_key_log() -> bool {
 }
 
 /// Lists or runs the drills that the command line selects.
-#[must_use]
 pub fn main(drills: Vec<Drill>) -> ExitCode {
     if std::env::args().skip(1).eq([CLASSES]) {
         let classes = BTreeMap::from_iter(drills.iter().map(|drill| (&drill.name, &drill.class)));

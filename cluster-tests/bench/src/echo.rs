@@ -115,9 +115,8 @@ fn answers(packet: &[u8]) -> Option<u32> {
 
 /// Computes the Internet checksum (RFC 1071).
 fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes
-        .chunks_exact(2)
-        .map(|w| u16::from_be_bytes([w[0], w[1]]));
+    let (pairs, _) = bytes.as_chunks();
+    let words = pairs.iter().copied().map(u16::from_be_bytes);
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)

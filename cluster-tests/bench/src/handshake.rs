@@ -17,7 +17,6 @@ use evergate_model::{Secret, selector::SelectorTemplate};
 use evergate_testkit::usage::{Usage, own_cpu};
 use ipnet::IpNet;
 use std::{
-    convert::Infallible,
     io::Write,
     net::{IpAddr, SocketAddr, ToSocketAddrs},
     path::PathBuf,
@@ -139,7 +138,7 @@ pub(super) struct Options {
     json: bool,
 }
 
-fn secret(text: &str) -> Result<Secret, Infallible> {
+fn secret(text: &str) -> Result<Secret, !> {
     Ok(Secret::new(text.as_bytes().to_vec()))
 }
 

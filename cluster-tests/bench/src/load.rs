@@ -51,7 +51,7 @@ pub(super) struct LoadContext {
 impl LoadContext {
     fn take_number(&self) -> Option<u32> {
         self.next
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |n| {
                 (n < self.end).then_some(n + 1)
             })
             .ok()

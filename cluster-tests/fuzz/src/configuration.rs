@@ -43,7 +43,7 @@ pub fn configuration(input: &[u8]) {
                 expected: 0,
                 policy: Arc::new(config.policy),
             };
-            let written = postcard::to_stdvec(&set).expect("plain values");
+            let written = postcard::to_vec(&set).expect("plain values");
             assert_eq!(
                 postcard::from_bytes(&written),
                 Ok(set),

@@ -97,7 +97,7 @@ impl<'a> Conversation<'a> {
         let (mut server, mut request) = Server::start(254);
         let mut peer = Peer::default();
         for _ in 0..ROUNDS {
-            let stored = postcard::to_stdvec(&(server, peer)).expect("plain values");
+            let stored = postcard::to_vec(&(server, peer)).expect("plain values");
             (server, peer) = postcard::from_bytes(&stored).expect("what was written");
             let packet = self.wire.carry(request);
             let response = match peer.receive(&packet, settings, [1; 16])? {
@@ -160,7 +160,8 @@ impl Wire<'_> {
         match self.byte() % 6 {
             action::PASS => packet,
             action::CUT => {
-                self.cut = Some(self.byte()).filter(|_| !self.is_disturbed);
+                let length = self.byte();
+                self.cut = (!self.is_disturbed).then_some(length);
                 packet
             }
             action => {

@@ -10,7 +10,7 @@ use evergate_state::{DecodeError, Entry, FormatVersion, State};
 /// If a value does not round-trip, or applying an entry is not deterministic.
 pub fn replicated(input: &[u8]) {
     if let Ok((record, _)) = postcard::take_from_bytes::<Record>(input) {
-        let bytes = postcard::to_stdvec(&record).expect("plain values");
+        let bytes = postcard::to_vec(&record).expect("plain values");
         assert_eq!(postcard::from_bytes(&bytes), Ok(record));
     }
     let mut state = State::new();

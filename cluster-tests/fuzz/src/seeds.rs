@@ -289,7 +289,7 @@ fn packets() -> Vec<Vec<u8>> {
 
 /// Returns serialised records, a log entry for each, and the resulting snapshots.
 fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
-    let bytes = |entry: &Entry| postcard::to_stdvec(entry).expect("plain values");
+    let bytes = |entry: &Entry| postcard::to_vec(entry).expect("plain values");
     let mut all: Vec<Vec<u8>> = Vec::new();
     let member = "m1".to_owned();
     let gateway = GatewayId(0);
@@ -327,7 +327,7 @@ fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
         let mut state = State::new();
         state.apply(&begin);
         state.apply(&put);
-        all.push(postcard::to_stdvec(&record).expect("plain values"));
+        all.push(postcard::to_vec(&record).expect("plain values"));
         all.push(bytes(&put));
         all.push(state.to_snapshot());
     }

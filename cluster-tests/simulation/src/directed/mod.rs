@@ -118,7 +118,7 @@ fn play_here(
     setup: &Setup,
     api: ServeApi,
     story: Story<'_>,
-) -> anyhow::Result<std::convert::Infallible> {
+) -> anyhow::Result<!> {
     seeds::fix_addresses();
     seeds::stay_on_this_processor();
     let seed = env::var("EVERGATE_SEED").map_or(Ok(1), |seed| seed.parse());

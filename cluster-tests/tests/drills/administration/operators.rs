@@ -80,13 +80,13 @@ fn any_member_does_what_an_operator_asks() -> Result<()> {
     }
     ensure!(trio.active(G)? == active, "who asks gets no gateway");
     // Errors come from the member that the request was forwarded to.
-    for n in 0..MEMBERS {
+    for member in &trio.members {
         for (arguments, reason) in [
             (["rekey", "--child", "0x00000001"], "there is no Child SA"),
             (["initiate", C1, "nope"], "has no child"),
             (["terminate", "--connection", C1], "has no IKE SA"),
         ] {
-            let error = trio.members[n].ctl(&arguments).err().context("done")?;
+            let error = member.ctl(&arguments).err().context("done")?;
             ensure!(error.to_string().contains(reason), "{error:#}");
         }
     }

@@ -1,7 +1,7 @@
 //! No key in the clear: at rest, between members, in logs, or in a core dump.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::{Family::V4, walk};
@@ -58,8 +58,8 @@ fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
     trio.peer.rekey_ike(C1)?;
     let last = trio.agree_on(G, 1, |now| now.ike.is_disjoint(&up.ike))?;
     let active = trio.active(G)?;
-    for n in 0..MEMBERS {
-        let pid = trio.members[n].process()?.pid();
+    for (n, member) in trio.members.iter_mut().enumerate() {
+        let pid = member.process()?.pid();
         let limits = fs::read_to_string(format!("/proc/{pid}/limits"))?;
         let core = limits.lines().find(|line| line.starts_with("Max core"));
         let zero = core.is_some_and(|line| line.split_whitespace().nth(4) == Some("0"));

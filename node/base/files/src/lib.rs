@@ -91,7 +91,7 @@ fn create_parent(path: &Path) -> io::Result<()> {
 }
 
 fn parent(path: &Path) -> &Path {
-    let named = path.parent().filter(|p| !p.as_os_str().is_empty());
+    let named = path.parent().filter(|p| !p.is_empty());
     named.unwrap_or(Path::new("."))
 }
 

@@ -257,8 +257,8 @@ mod tests {
                     _ => assert_eq!(list.pop_front(), (!plain.is_empty()).then(|| plain.remove(0))),
                 }
                 assert_eq!(matches!(list.0, Items::One(_)), plain.len() == 1);
-                let bytes = postcard::to_allocvec(&list).unwrap();
-                assert_eq!(bytes, postcard::to_allocvec(&plain).unwrap());
+                let bytes = postcard::to_vec(&list).unwrap();
+                assert_eq!(bytes, postcard::to_vec(&plain).unwrap());
                 assert_eq!(postcard::from_bytes::<ShortList<u16>>(&bytes).unwrap(), list);
             }
         }

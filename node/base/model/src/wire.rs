@@ -18,14 +18,23 @@ use serde::{
 };
 use std::{fmt, marker::PhantomData};
 
-pub use postcard::Error;
+/// Why a message was not encoded or decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// It has a sequence of unknown length.
+    #[error("a message cannot be encoded")]
+    Unencodable,
+    /// It is cut short, is malformed, or has an unknown variant.
+    #[error("a message is cut short, malformed, or of a later release")]
+    Undecodable,
+}
 
 /// Encodes a message.
 ///
 /// # Errors
 /// If the message has a sequence of unknown length.
 pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Vec<u8>, Error> {
-    postcard::to_stdvec(message)
+    postcard::to_vec(message).map_err(|_| Error::Unencodable)
 }
 
 /// Decodes a message, and ignores what a later release has added to it.
@@ -33,7 +42,7 @@ pub fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Vec<u8>, Error> {
 /// # Errors
 /// If the message is cut short, is malformed, or has an unknown variant.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
-    postcard::from_bytes(bytes)
+    postcard::from_bytes(bytes).map_err(|_| Error::Undecodable)
 }
 
 /// A field that was added to the end of a message. It is `None` if the sender's release lacks it.

@@ -155,7 +155,7 @@ pub(crate) fn limit_arenas(realtime: bool) {
 /// Returns free memory to the system after each large job, in at most a hundredth of the time.
 ///
 /// The threads that keep leases must have [arenas of their own](limit_arenas).
-pub(crate) async fn return_memory_of_jobs() -> std::convert::Infallible {
+pub(crate) async fn return_memory_of_jobs() -> ! {
     const PAUSE: Duration = Duration::from_secs(1);
     loop {
         sleep(PAUSE).await;

@@ -3,7 +3,7 @@
 use evergate_cluster::Replica;
 use evergate_member::running::RunningMember;
 use evergate_process::service_manager::{ARBITER_HAS_LEADER, is_connected, keep_alive, ready};
-use std::{convert::Infallible, future::pending};
+use std::future::pending;
 use tokio::sync::watch;
 
 /// The status that the service manager has.
@@ -19,7 +19,7 @@ impl Reported {
 }
 
 /// Reports what a start waits for. `reason` is empty until that is known.
-pub(crate) async fn report_start(mut reason: watch::Receiver<String>) -> Infallible {
+pub(crate) async fn report_start(mut reason: watch::Receiver<String>) -> ! {
     let mut reported = Reported::default();
     loop {
         let why = reason.borrow_and_update().clone();
@@ -34,9 +34,9 @@ pub(crate) async fn report_start(mut reason: watch::Receiver<String>) -> Infalli
 }
 
 /// Reports a member's role and gateways, and sends keep-alives unless the member hangs.
-pub(crate) async fn report_member(member: &RunningMember) -> Infallible {
+pub(crate) async fn report_member(member: &RunningMember) -> ! {
     if !is_connected() {
-        return pending().await;
+        pending::<!>().await;
     }
     let mut served = member.gateways.served();
     let mut leader = member.replica.cluster().leader();
@@ -74,7 +74,7 @@ fn describe(member: &RunningMember) -> String {
 }
 
 /// Reports an arbiter's leader, and sends keep-alives while the arbiter's thread runs.
-pub(crate) async fn report_arbiter(replica: &Replica) -> Infallible {
+pub(crate) async fn report_arbiter(replica: &Replica) -> ! {
     let mut leader = replica.cluster().leader();
     let mut reported = Reported::default();
     loop {

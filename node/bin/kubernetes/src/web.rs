@@ -8,7 +8,6 @@ use crate::files::copy_program;
 use anyhow::Context;
 use evergate_catalog::log;
 use std::{
-    convert::Infallible,
     ffi::OsString,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
@@ -50,7 +49,7 @@ pub(crate) async fn run(name: &str, arguments: ServerArgs) -> anyhow::Result<()>
     }
 }
 
-async fn repeat(name: &str, server: &ServerArgs) -> Infallible {
+async fn repeat(name: &str, server: &ServerArgs) -> ! {
     loop {
         let reason = match run_once(name, server).await {
             Ok(status) => status.to_string(),

@@ -10,7 +10,6 @@ use evergate_proto::portal::portal_server::PortalServer;
 use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
 use std::{
-    convert::Infallible,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -60,10 +59,10 @@ impl PortalSocket {
 
 impl Service<http::Request<Body>> for PortalSocket {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

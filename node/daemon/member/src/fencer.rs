@@ -5,7 +5,6 @@ use evergate_catalog::log;
 use evergate_fencer::{Contacts, ExitWatch, FenceOrder, FencerChannel};
 use evergate_host::{DeadMan, HostError, Switch};
 use std::{
-    convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
@@ -83,7 +82,7 @@ impl FencerKeeper {
     }
 
     /// Sends the fence order to one fencer, and then sends it updates until the fencer is gone.
-    async fn keep_informed(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
+    async fn keep_informed(&mut self, is_missed: &mut bool) -> io::Result<!> {
         let channel = self.source.open()?;
         channel.send_order(&self.fence_order)?;
         let readiness = readiness(&channel)?;

@@ -13,7 +13,7 @@ use evergate_sync::Mutex;
 use evergate_tasks::Task;
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
-use std::{convert::Infallible, io::ErrorKind, path::Path, time::Duration};
+use std::{io::ErrorKind, path::Path, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -73,7 +73,7 @@ pub async fn lack_of_room(directory: &Path) -> Option<String> {
 /// Logs and publishes what the start is waiting for, until the future is dropped. Must be called
 /// before the start opens the store, because an empty store distinguishes a first start from a
 /// restart.
-pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Output = Infallible> {
+pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Output = !> {
     let is_new = config
         .member
         .as_ref()

@@ -62,7 +62,7 @@ fn refused(why: impl Into<String>) -> OidcError {
 
 /// Passes if the condition holds.
 fn require(condition: bool, otherwise: &str) -> Result<(), OidcError> {
-    condition.then_some(()).ok_or_else(|| refused(otherwise))
+    condition.ok_or_else(|| refused(otherwise))
 }
 
 /// A foreign text as a page or a log can show it: short, printable and without markup.

@@ -169,9 +169,7 @@ pub(crate) fn check_success(data: &[u8], expected: &Secret) -> Result<(), EapErr
         [SUCCESS, _, _, _, text @ ..] => {
             let given = text.get(..expected.len()).unwrap_or_default();
             let is_right = given.to_ascii_uppercase().ct_eq(expected.expose());
-            bool::from(is_right)
-                .then_some(())
-                .ok_or(EapError::ServerProof)
+            bool::from(is_right).ok_or(EapError::ServerProof)
         }
         [FAILURE, ..] => Err(EapError::Refused),
         _ => Err(EapError::OutOfOrder("expected the result of MSCHAPv2")),
@@ -206,7 +204,7 @@ fn nt_response(challenge: [u8; 8], nt_hash: &[u8]) -> Secret {
         .zip(nt_hash)
         .for_each(|(to, from)| *to = *from);
     let mut response = Vec::with_capacity(NT_RESPONSE_LEN);
-    for part in padded.chunks_exact(7) {
+    for part in padded.as_chunks::<7>().0 {
         let bits = part.iter().fold(0, |all, b| (all << 8) | u64::from(*b));
         // DES takes seven bits from each byte and ignores the lowest.
         let key: [u8; 8] = std::array::from_fn(|n| ((bits >> (49 - 7 * n)) << 1).to_le_bytes()[0]);
@@ -224,7 +222,7 @@ fn msk(master: &[u8]) -> Secret {
         b"On the client side, this is the receive key; on the server side, it is the send key.",
     ];
     let mut msk = vec![0; MSK_LEN];
-    for (key, magic) in msk.chunks_exact_mut(16).zip(directions) {
+    for (key, magic) in msk.as_chunks_mut::<16>().0.iter_mut().zip(directions) {
         key.copy_from_slice(&sha1(&[master, &[0; 40], magic, &[0xf2; 40]]).as_ref()[..16]);
     }
     Secret::new(msk)

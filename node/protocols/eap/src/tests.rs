@@ -17,7 +17,7 @@ fn hash(password: &str) -> Secret {
 
 /// Passes a value through its encoding, as a takeover does.
 fn stored<T: serde::Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
-    postcard::from_bytes(&postcard::to_allocvec(value).unwrap()).unwrap()
+    postcard::from_bytes(&postcard::to_vec(value).unwrap()).unwrap()
 }
 
 /// A session whose certificate has enough names to need three fragments.

@@ -7,7 +7,6 @@ use hyper::{Request, Response, http::Extensions};
 use hyper_util::rt::TokioIo;
 use std::{
     any::Any,
-    convert::Infallible,
     io,
     pin::Pin,
     sync::Arc,
@@ -22,7 +21,7 @@ use tonic::{
 use tower::{service_fn, util::BoxCloneService};
 
 /// The calls of a server.
-pub type Service = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
+pub type Service = BoxCloneService<Request<Body>, Response<Body>, !>;
 
 /// The connections that a server has accepted.
 pub type Incoming = BoxStream<'static, io::Result<Connection>>;

@@ -8,7 +8,7 @@ use futures::{FutureExt, future::BoxFuture};
 use http_body_util::Full;
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use std::{collections::VecDeque, convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{collections::VecDeque, future::ready, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -93,7 +93,7 @@ impl Server {
     pub fn answer(self, tcp: TcpStream, handler: Handler) -> BoxFuture<'static, ()> {
         let service = service_fn(move |request: Request<Incoming>| {
             let response = handler(&request.into_parts().0);
-            ready(Ok::<_, Infallible>(response.map(Full::new)))
+            ready(Ok::<_, !>(response.map(Full::new)))
         });
         let connection = http1::Builder::new()
             .keep_alive(false)

@@ -2,7 +2,6 @@
 
 use aws_lc_rs::digest;
 use evergate_model::Secret;
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
@@ -14,10 +13,8 @@ pub(crate) fn digest_of(value: &impl Serialize) -> Secret {
 
 /// Encodes a value that holds secrets. The buffer never grows, which would leave copies behind.
 pub(crate) fn encode(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
-    let encoded = postcard::serialize_with_flavor(value, Size::default()).and_then(|len| {
-        let mut bytes = Zeroizing::new(vec![0; len]);
-        postcard::to_slice(value, &mut bytes)?;
-        Ok(bytes)
-    });
-    encoded.expect("plain values into memory")
+    let len = postcard::serialized_size(value).expect("plain values");
+    let mut bytes = Zeroizing::new(vec![0; len]);
+    postcard::to_slice(value, &mut bytes).expect("the buffer has the size of the value");
+    bytes
 }

@@ -17,7 +17,6 @@ use evergate_sync::Mutex;
 use evergate_tasks::{Task, contain};
 use std::{
     collections::{HashMap, VecDeque},
-    convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
     sync::{
@@ -237,7 +236,7 @@ impl Reader {
         tls: &TlsConfig,
         to: SocketAddr,
         mut queue: mpsc::Receiver<Vec<u8>>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let stream = tls.connect(&self.server.host, self.port.source, to).await?;
         let (mut incoming, mut outgoing) = tokio::io::split(stream);
         let write = async {

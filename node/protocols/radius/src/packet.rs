@@ -312,7 +312,7 @@ impl Packet {
 
 fn same(given: &[u8], expected: &[u8]) -> Result<(), PacketError> {
     let is_same = bool::from(given.ct_eq(expected));
-    is_same.then_some(()).ok_or(PacketError::Forged)
+    is_same.ok_or(PacketError::Forged)
 }
 
 /// MD5 of the concatenation.

@@ -260,7 +260,8 @@ mod tests {
     fn push_commands(queue: &ProposalQueue, commands: Vec<Command>, eager: bool) {
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let answer = eager.then(|| oneshot::channel().0);
-        let proposal = QueuedProposal::new(commands, answer, permit).unwrap();
+        let proposal =
+            QueuedProposal::new(commands, FormatVersion::LATEST, answer, permit).unwrap();
         queue.push(proposal, Duration::from_secs(60)).unwrap();
     }
 

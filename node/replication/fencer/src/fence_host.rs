@@ -11,7 +11,6 @@ use evergate_tasks::Task;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::{
-    convert::Infallible,
     fs, io,
     os::{
         fd::{AsFd, OwnedFd},
@@ -50,10 +49,7 @@ pub fn run_as_child(channel: FencerChannel) -> Result<(), FencerError> {
 ///
 /// # Errors
 /// If the fencer cannot listen on the socket, or lacks `CAP_NET_ADMIN`.
-pub fn serve(
-    path: &Path,
-    beside: impl FnOnce() + Send + 'static,
-) -> Result<Infallible, FencerError> {
+pub fn serve(path: &Path, beside: impl FnOnce() + Send + 'static) -> Result<!, FencerError> {
     let listener = listen(path).map_err(cannot("listen"))?;
     confine()?;
     Task::essential("fencer")

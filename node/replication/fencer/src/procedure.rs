@@ -71,7 +71,7 @@ mod tests {
 
         fn fence(&mut self) -> Result<(), FencerError> {
             self.done.push("fence");
-            self.fences.then_some(()).ok_or(FencerError::Unreadable)
+            self.fences.ok_or(FencerError::Unreadable)
         }
 
         fn notify_members(&mut self) -> usize {

@@ -79,7 +79,7 @@ impl Entry {
     /// # Panics
     /// Never: plain numbers can be encoded into memory.
     pub fn head(at: UnixMillis, commands: usize) -> Vec<u8> {
-        postcard::to_stdvec(&(VERSION, at, commands)).expect("plain numbers into memory")
+        postcard::to_vec(&(VERSION, at, commands)).expect("plain numbers into memory")
     }
 
     /// Reads an entry.

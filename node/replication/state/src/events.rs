@@ -179,10 +179,11 @@ pub struct PackedEvent {
 
 impl PackedEvent {
     fn new(event: &Event) -> Self {
-        let encoded = postcard::to_extend(event, Vec::with_capacity(USUAL_LEN));
+        let mut encoded = Vec::with_capacity(USUAL_LEN);
+        postcard::to_extend(event, &mut encoded).expect("an event can be encoded");
         Self {
             kind: event.kind,
-            encoded: encoded.expect("an event can be encoded").into(),
+            encoded: encoded.into(),
         }
     }
 

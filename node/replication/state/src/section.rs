@@ -34,8 +34,7 @@ pub(crate) fn write_positional<T: Serialize>(
     out: &mut Vec<u8>,
 ) -> Result<(), Unencodable> {
     framed(POSITIONAL, out, |out| {
-        *out = postcard::to_extend(value, std::mem::take(out)).map_err(|_| Unencodable)?;
-        Ok(())
+        postcard::to_extend(value, out).map_err(|_| Unencodable)
     })
 }
 

@@ -89,7 +89,8 @@ parts! {
 }
 
 fn tagged<'a>(tag: &str, out: &'a mut Vec<u8>) -> Result<&'a mut Vec<u8>, Unencodable> {
-    postcard::to_io(tag, out).map_err(|_| Unencodable)
+    postcard::to_extend(&tag, out).map_err(|_| Unencodable)?;
+    Ok(out)
 }
 
 fn write_parts(mut body: Body, out: &mut Vec<u8>) -> Result<(), Unencodable> {

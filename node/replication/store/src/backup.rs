@@ -105,7 +105,7 @@ impl Backup {
                 .map(|(name, address)| format!("{name} {address}"))
                 .collect(),
         };
-        let head = postcard::to_stdvec(&head).expect("plain values into memory");
+        let head = postcard::to_vec(&head).expect("plain values into memory");
         let state = Zeroizing::new(self.state.to_snapshot());
         let mut sealer = Sealer::new(ring.clone())?;
         let sealed = sealer.seal(BlobKind::Backup, 0, |out| {

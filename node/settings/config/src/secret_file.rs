@@ -15,7 +15,7 @@ pub(crate) fn decode(bytes: &[u8]) -> (Secret, Option<&'static str>) {
         return (Secret::new(raw.to_vec()), None);
     };
     let trimmed = line.trim_matches([' ', '\t']);
-    let unquote = |mark: char| trimmed.strip_prefix(mark)?.strip_suffix(mark);
+    let unquote = |mark: char| trimmed.strip_circumfix(mark, mark);
     let unquoted = unquote('"').or_else(|| unquote('\''));
     let text = unquoted.unwrap_or(trimmed);
     let remark = match unquoted {

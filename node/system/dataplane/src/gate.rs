@@ -57,7 +57,7 @@ impl Gate {
         // The update fails only if the gate is shut.
         let _ = self
             .0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_shut);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, unless_shut);
     }
 
     /// The time on the boot-time clock at which the gate closes; [`Duration::MAX`] if never.

@@ -32,8 +32,7 @@ impl Stop {
     /// mask. `None` once the plane stops.
     pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {
         let poll_in = |fd| PollFd::new(fd, PollFlags::POLLIN);
-        let mut all: SmallVec<[PollFd<'_>; 64]> =
-            fds.iter().map(|fd| poll_in(fd.as_fd())).collect();
+        let mut all: SmallVec<PollFd<'_>, 64> = fds.iter().map(|fd| poll_in(fd.as_fd())).collect();
         all.push(poll_in(self.0.as_fd()));
         let timeout = timeout.map_or(PollTimeout::NONE, |t| {
             PollTimeout::try_from(t).unwrap_or(PollTimeout::MAX)

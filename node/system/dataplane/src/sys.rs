@@ -166,7 +166,8 @@ impl RecvBatch {
         // SAFETY: both are plain data with pointers and lengths, for which zeros are valid.
         let (mut vectors, mut headers): ([libc::iovec; BATCH], [libc::mmsghdr; BATCH]) =
             unsafe { (mem::zeroed(), mem::zeroed()) };
-        for (i, buffer) in self.data.chunks_exact_mut(MAX_DATAGRAM).enumerate() {
+        let (buffers, _) = self.data.as_chunks_mut::<MAX_DATAGRAM>();
+        for (i, buffer) in buffers.iter_mut().enumerate() {
             vectors[i].iov_base = buffer.as_mut_ptr().cast();
             vectors[i].iov_len = buffer.len();
             let header = &mut headers[i].msg_hdr;
@@ -206,7 +207,7 @@ impl RecvBatch {
 
     /// The datagrams of the last call, except those whose source is not an IP address.
     pub(crate) fn arrived(&mut self) -> impl Iterator<Item = Arrived<'_>> {
-        let buffers = self.data.chunks_exact_mut(MAX_DATAGRAM);
+        let (buffers, _) = self.data.as_chunks_mut::<MAX_DATAGRAM>();
         let both = self.received.iter().zip(buffers);
         both.filter_map(|(received, buffer)| {
             let received = (*received)?;
@@ -216,7 +217,7 @@ impl RecvBatch {
 
     /// Returns the bytes of each datagram from the last call. Coalesced datagrams form one slice.
     pub(crate) fn peek(&self) -> impl Iterator<Item = &[u8]> {
-        let buffers = self.data.chunks_exact(MAX_DATAGRAM);
+        let (buffers, _) = self.data.as_chunks::<MAX_DATAGRAM>();
         let both = self.received.iter().zip(buffers);
         both.filter_map(|(received, buffer)| received.map(|received| &buffer[..received.len]))
     }

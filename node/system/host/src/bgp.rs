@@ -5,7 +5,6 @@ use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializa
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
-    convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
 };
@@ -163,9 +162,9 @@ impl NetlinkSerializable for Diag {
 }
 
 impl NetlinkDeserializable for Diag {
-    type Error = Infallible;
+    type Error = !;
 
-    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, Infallible> {
+    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, !> {
         Ok(Self {
             kind: header.message_type,
             payload: payload.to_vec(),

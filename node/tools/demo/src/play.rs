@@ -193,8 +193,8 @@ impl Stage {
     /// Checks that IKE still works in both directions after the kills: first the peers rekey their
     /// Child SAs, then the active member does.
     async fn exchange(&mut self, rekeyed: &mut u64) -> Result<()> {
-        for index in 0..self.peers.len() {
-            *rekeyed += self.peers[index].rekey().await?;
+        for peer in &mut self.peers {
+            *rekeyed += peer.rekey().await?;
         }
         self.wait_for_agreement().await?;
         let active = self.wait_for_active().await?;

@@ -122,7 +122,7 @@ pub struct Rights {
     /// Differs between principals.
     pub principal: Box<str>,
     /// A packet passes if one of these lists has it. Principals share the list of a group.
-    pub lists: SmallVec<[Arc<RuleList>; 6]>,
+    pub lists: SmallVec<Arc<RuleList>, 6>,
     /// The rate limit, which all Child SAs with the same `Arc` share.
     pub policer: Option<Arc<Policer>>,
 }

@@ -45,7 +45,7 @@ impl Policer {
             Some(full_at.max(now).saturating_add(time_of(len as u64))).filter(|at| *at <= empty)
         };
         let bucket = &self.full_at[way as usize];
-        bucket.fetch_update(Relaxed, Relaxed, take).is_ok()
+        bucket.try_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 

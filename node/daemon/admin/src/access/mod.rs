@@ -34,7 +34,6 @@ use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Limited};
 use std::{
     collections::HashMap,
-    convert::Infallible,
     sync::Arc,
     task::{Context, Poll},
     time::Instant,
@@ -264,10 +263,10 @@ impl Guarded {
 
 impl Service<Request<Body>> for Guarded {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

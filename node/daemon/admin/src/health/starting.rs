@@ -11,7 +11,6 @@ use futures::{
     future::{self, BoxFuture},
 };
 use std::{
-    convert::Infallible,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -118,10 +117,10 @@ impl NamedService for NotYet {
 
 impl Service<http::Request<Body>> for NotYet {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

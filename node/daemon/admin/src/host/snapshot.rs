@@ -133,7 +133,7 @@ pub(crate) fn peers(
 /// An address that a host of this network may have.
 fn first_host(net: &IpNet) -> Option<IpAddr> {
     match net.prefix_len() {
-        0 => Some(ANYBODY).filter(|_| net.addr().is_ipv4()),
+        0 => net.addr().is_ipv4().then_some(ANYBODY),
         _ => net.hosts().next(),
     }
 }

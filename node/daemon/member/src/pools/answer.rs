@@ -44,7 +44,7 @@ impl DhcpAnswer {
     /// The offered address and the server, if this is a DHCPOFFER.
     pub fn offer(&self) -> Option<(Ipv4Addr, Ipv4Addr)> {
         let is_offer = self.0.opts().msg_type() == Some(MessageType::Offer);
-        Some((self.0.yiaddr(), self.server()?)).filter(|_| is_offer)
+        is_offer.then_some((self.0.yiaddr(), self.server()?))
     }
 
     fn server(&self) -> Option<Ipv4Addr> {

@@ -20,7 +20,6 @@ use evergate_model::selector::TrafficSelector;
 use ipnet::{IpNet, Ipv4Net};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
-    convert::Infallible,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
@@ -29,7 +28,7 @@ use tokio::net::UdpSocket;
 const UDP: u8 = 17;
 
 /// Answers until the future is dropped, or the socket fails.
-pub(super) async fn run(gateways: &Gateways, tun: &str) -> anyhow::Result<Infallible> {
+pub(super) async fn run(gateways: &Gateways, tun: &str) -> anyhow::Result<!> {
     let socket = open(tun).context("cannot open a raw socket on the tunnel device")?;
     let mut packet = vec![0; 1500];
     loop {

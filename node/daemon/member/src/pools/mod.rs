@@ -17,7 +17,7 @@ use evergate_catalog::log;
 use evergate_ike::{policy::Pool, record::Record};
 use evergate_state::State;
 use evergate_tasks::{Task, restarting};
-use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// Delay before a service that has failed starts again.
@@ -49,7 +49,7 @@ pub(crate) fn serve(member: &MemberContext, tun: &str) {
     Task::essential("dhcp").spawn_until(tasks, stop, dhcp);
 }
 
-async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(
+async fn while_needed<F: Future<Output = anyhow::Result<!>>>(
     gateways: &Gateways,
     key: &str,
     needs: fn(&Pool) -> bool,

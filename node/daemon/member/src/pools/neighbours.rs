@@ -17,7 +17,6 @@ use evergate_model::SaId;
 use evergate_state::Topic;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     io,
     net::IpAddr,
     os::fd::AsFd,
@@ -77,7 +76,7 @@ struct Neighbours<'a> {
 }
 
 /// Answers for the peers until the future is dropped, or a socket fails.
-pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Result<Infallible> {
+pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Result<!> {
     let mut this = Neighbours {
         gateways,
         sockets: [Listener::open(true)?, Listener::open(false)?],

@@ -121,7 +121,7 @@ fn challenge(answer: &Answer, incarnation: u128) -> RelayAnswer {
         state: state.to_vec(),
         incarnation,
     };
-    match (attributes.eap(), postcard::to_stdvec(&conversation)) {
+    match (attributes.eap(), postcard::to_vec(&conversation)) {
         (packet, Ok(state)) if !packet.is_empty() => RelayAnswer::Challenge {
             packet: packet.into(),
             state,

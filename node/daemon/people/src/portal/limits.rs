@@ -112,9 +112,7 @@ mod tests {
             for _ in 0..100 {
                 let attempt = async {
                     made += 1;
-                    succeeds
-                        .then_some(())
-                        .ok_or(AdminError::Denied(String::new()))
+                    succeeds.ok_or(AdminError::Denied(String::new()))
                 };
                 let _ = limits
                     .attempt(

@@ -59,9 +59,7 @@ pub(super) fn check_principals(
         (permitted.is_empty() || permitted.iter().any(covers)) && !excluded.iter().any(covers)
     };
     let all_are = leaf.principals.iter().all(is_allowed);
-    all_are
-        .then_some(())
-        .ok_or(CertificateError::NameConstraints)
+    all_are.ok_or(CertificateError::NameConstraints)
 }
 
 /// The subtrees of e-mail addresses, in lower case.

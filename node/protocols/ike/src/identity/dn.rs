@@ -267,7 +267,7 @@ fn pair(part: String) -> Option<(String, Option<String>)> {
     if value == "*" {
         return Some((kind, None));
     }
-    let inside = value.strip_prefix('"').and_then(|v| v.strip_suffix('"'));
+    let inside = value.strip_circumfix('"', '"');
     let plain = unescaped(inside.unwrap_or(value).as_bytes())?;
     (!plain.is_empty()).then_some((kind, Some(plain)))
 }

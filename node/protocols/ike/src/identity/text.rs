@@ -62,7 +62,7 @@ fn prefixed(text: &str) -> Option<Option<Identity>> {
 
 /// `{type}:0x…`.
 fn numbered(prefix: &str, rest: &str) -> Option<Identity> {
-    let kind = prefix.strip_prefix('{')?.strip_suffix('}')?.parse().ok()?;
+    let kind = prefix.strip_circumfix('{', '}')?.parse().ok()?;
     let data = unhex(rest.strip_prefix("0x")?)?;
     Some(Identity::from_parts(IdType(kind), &data))
 }

@@ -288,7 +288,7 @@ impl ParsedProposal {
             }
             TransformType::KE => {
                 self.wants_group = true;
-                self.groups.extend(Some(transform.id).filter(|_| plain));
+                self.groups.extend(plain.then_some(transform.id));
             }
             TransformType::ESN if protocol == Protocol::ESP => {
                 let esn = match transform.id {
@@ -301,7 +301,7 @@ impl ParsedProposal {
             kind => {
                 let at = usize::from(kind.0.checked_sub(TransformType::ADDKE1.0)?);
                 *self.wants_additional.get_mut(at)? = true;
-                self.additional[at].extend(Some(transform.id).filter(|_| plain));
+                self.additional[at].extend(plain.then_some(transform.id));
             }
         }
         Some(())

@@ -82,8 +82,7 @@ fn update<T: Clone>(part: &mut T, new: Option<&T>) {
 }
 
 fn encoded_len(value: &impl Serialize) -> usize {
-    let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(value, size).unwrap_or(MAX_WRITTEN)
+    postcard::serialized_size(value).unwrap_or(MAX_WRITTEN)
 }
 
 impl HalfOpenStep {

@@ -83,7 +83,7 @@ impl EstablishedContext<'_, '_> {
         let old = est.children.iter().filter(|c| Some(c.spi_in) == replaces);
         let of_children = old.chain(est.children.iter().rev());
         let of_children = of_children.filter_map(|c| c.suite.group);
-        let of_ike = Some(est.suite.group).filter(|_| names_any(config));
+        let of_ike = names_any(config).then_some(est.suite.group);
         let ours: Vec<Group> = match names_any(config) {
             true => named(config).collect(),
             false => proposal::groups_for_child(&connection.proposals, profile),

@@ -232,7 +232,7 @@ impl Judge {
             secret.is_some_and(|secret| Fingerprint::of(secret.expose()) == proved)
         };
         let all_hold = case.proof.credentials.iter().all(holds);
-        all_hold.then_some(()).ok_or(Withdrawal::Psk)
+        all_hold.ok_or(Withdrawal::Psk)
     }
 }
 
@@ -322,7 +322,7 @@ impl Case<'_> {
         }
         let is_early = self.proof.ppk.is_some_and(|ppk| ppk.is_early);
         let is_content = ppk::is_content(connection, is_early, || self.proof.ppk.is_some());
-        is_content.then_some(()).ok_or(Withdrawal::Ppk)
+        is_content.ok_or(Withdrawal::Ppk)
     }
 
     fn check_round(&self, c: &Connection, proven: &ProvenCredential) -> Result<(), Withdrawal> {

@@ -51,7 +51,7 @@ impl EstablishedContext<'_, '_> {
         let est = self.established();
         let there: Vec<u32> = est.children.iter().map(|c| c.spi_in).collect();
         let due = match what {
-            None => Some(&mut est.rekey_at).filter(|_| est.replaced_by.is_none()),
+            None => est.replaced_by.is_none().then_some(&mut est.rekey_at),
             Some(spi) => {
                 let mut live = est
                     .children

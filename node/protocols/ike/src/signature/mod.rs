@@ -75,9 +75,8 @@ impl Hash {
 
     /// Parses an announcement, keeping the hashes that we support.
     pub fn announced(data: &[u8]) -> Vec<Self> {
-        let ids = data
-            .chunks_exact(2)
-            .map(|c| u16::from_be_bytes([c[0], c[1]]));
+        let (pairs, _) = data.as_chunks();
+        let ids = pairs.iter().copied().map(u16::from_be_bytes);
         let known = |id| Self::ALL.into_iter().find(|h| h.id() == id);
         let mut hashes: Vec<Self> = ids.filter_map(known).collect();
         hashes.sort_unstable();

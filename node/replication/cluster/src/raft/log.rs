@@ -427,7 +427,7 @@ fn load(
 }
 
 fn encode(entry: &LogEntry) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(entry).map_err(io::Error::other)
+    postcard::to_vec(entry).map_err(io::Error::other)
 }
 
 /// Approximate wire size of an entry.

@@ -166,7 +166,7 @@ impl SnapshotManager {
         state: SnapshotSource,
     ) -> io::Result<(SnapshotMeta, Bytes)> {
         let meta = head.meta();
-        let first = postcard::to_stdvec(&(FORMAT, head)).map_err(io::Error::other)?;
+        let first = postcard::to_vec(&(FORMAT, head)).map_err(io::Error::other)?;
         let plain = Plaintext(state.encode());
         let blob = self
             .lock()
@@ -204,7 +204,7 @@ impl SnapshotManager {
 
 /// Puts the last entry's ID and the membership, which are not secret, before a sealed snapshot.
 fn describe(meta: &SnapshotMeta, sealed: &[u8]) -> io::Result<Bytes> {
-    let mut stored = postcard::to_stdvec(meta).map_err(io::Error::other)?;
+    let mut stored = postcard::to_vec(meta).map_err(io::Error::other)?;
     stored.extend(sealed);
     Ok(stored.into())
 }

@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 use writer::Writer;
 
 /// Appends a command in the previous release's layout.
-pub(crate) fn write_command(command: &Command, out: &mut Vec<u8>) -> postcard::Result<()> {
+pub(crate) fn write_command(command: &Command, out: &mut Vec<u8>) -> writer::Result<()> {
     Writer(out).write(command)
 }
 

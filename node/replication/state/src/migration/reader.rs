@@ -1,14 +1,17 @@
 //! Reads values that were encoded by position, and hands them to today's types by name.
 
 use super::layout::{Fields, Layout};
-use postcard::{Error, Result};
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{
     Deserialize,
     de::{
-        DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess, SeqAccess,
-        VariantAccess, Visitor,
+        DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeserializer, MapAccess,
+        SeqAccess, VariantAccess, Visitor,
     },
 };
+
+type Error = DeserializerError<UnexpectedEnd, !>;
+pub(super) type Result<T> = std::result::Result<T, Error>;
 
 /// The rest of some bytes in a layout.
 #[derive(Clone, Copy)]
@@ -74,7 +77,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     serde::forward_to_deserialize_any!(f32 f64 char unit_struct identifier ignored_any);
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
-        Err(Error::WontImplement)
+        Err(Error::UnsupportedDeserAny)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -141,7 +144,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
             Some(all) => all.get(position).map(|&(name, own)| (name, Some(own))),
             None => present.get(position).map(|&name| (name, None)),
         };
-        let (name, fields) = found.ok_or(Error::DeserializeBadEnum)?;
+        let (name, fields) = found.ok_or_else(|| Error::custom("an unknown variant"))?;
         visitor.visit_enum(Variant {
             reader: self,
             name,

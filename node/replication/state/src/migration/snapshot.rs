@@ -2,8 +2,8 @@
 
 use super::{
     layout::{EARLY, PREVIOUS},
-    reader::Reader,
-    writer::Writer,
+    reader::{self, Reader},
+    writer::{self, Writer},
 };
 use crate::{FormatVersion, SnapshotError, snapshot::split_version, state::Body};
 
@@ -12,12 +12,12 @@ const FIRST: FormatVersion = FormatVersion(1);
 /// Declares parts that follow each other, as a function that reads them and one that writes them.
 macro_rules! parts {
     ($read:ident, $write:ident: $($part:ident)*) => {
-        fn $read(reader: &mut Reader<'_>, body: &mut Body) -> postcard::Result<()> {
+        fn $read(reader: &mut Reader<'_>, body: &mut Body) -> reader::Result<()> {
             $(body.$part = reader.read()?;)*
             Ok(())
         }
 
-        fn $write(writer: &mut Writer<'_>, body: &Body) -> postcard::Result<()> {
+        fn $write(writer: &mut Writer<'_>, body: &Body) -> writer::Result<()> {
             $(writer.write(&body.$part)?;)*
             Ok(())
         }
@@ -41,7 +41,7 @@ pub(super) enum Age {
 }
 
 /// Appends what follows the version in a snapshot of the previous release.
-pub(crate) fn write_snapshot(mut body: Body, out: &mut Vec<u8>) -> postcard::Result<()> {
+pub(crate) fn write_snapshot(mut body: Body, out: &mut Vec<u8>) -> writer::Result<()> {
     let history = body.revisions.take_history();
     let mut writer = Writer(out);
     write_first(&mut writer, &body)?;

@@ -19,7 +19,9 @@ const PEOPLE: u8 = 58;
 const RECORDS: u8 = 60;
 
 fn entry(command: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(command, Entry::head(UnixMillis(1000), 1)).unwrap()
+    let mut bytes = Entry::head(UnixMillis(1000), 1);
+    postcard::to_extend(command, &mut bytes).unwrap();
+    bytes
 }
 
 fn written(command: &Command) -> Vec<u8> {
@@ -65,7 +67,8 @@ fn early_snapshot() -> Vec<u8> {
     let people = (vec![("ann", account)], [0u8; 4], 3u64, records);
     let mut bytes = frozen("snapshot-1");
     bytes[5] = 2;
-    postcard::to_extend(&(moves, none, people), bytes).unwrap()
+    postcard::to_extend(&(moves, none, people), &mut bytes).unwrap();
+    bytes
 }
 
 #[test]

@@ -4,14 +4,17 @@
 //! upgrade is finalised. A variant that the layout lacks is an error.
 
 use super::layout::{Fields, PREVIOUS};
-use postcard::{Error, Result};
+use postcard::SerializerError;
 use serde::{
     Serialize,
     ser::{
-        SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
-        SerializeTupleStruct, SerializeTupleVariant, Serializer,
+        Error as _, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant,
+        SerializeTuple, SerializeTupleStruct, SerializeTupleVariant, Serializer,
     },
 };
+
+type Error = SerializerError<!, !>;
+pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// Appends to a buffer.
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
@@ -24,7 +27,7 @@ impl<'a> Writer<'a> {
 
     /// Appends a value that has no fields, and so is the same in all layouts.
     fn plain<T: Serialize>(&mut self, value: T) -> Result<()> {
-        postcard::to_io(&value, &mut *self.0).map(drop)
+        postcard::to_extend(&value, self.0)
     }
 
     /// Appends a variant's position, and returns its fields if the layout lists the enum.
@@ -33,13 +36,13 @@ impl<'a> Writer<'a> {
             return self.plain(present).map(|()| None);
         };
         let position = all.iter().position(|(known, _)| *known == name);
-        let position = position.ok_or(Error::SerdeSerCustom)?;
+        let position = position.ok_or_else(|| Error::custom("the layout lacks a variant"))?;
         self.plain(position)?;
         Ok(Some(all[position].1))
     }
 
     fn counted(mut self, len: Option<usize>) -> Result<Self> {
-        self.plain(len.ok_or(Error::SerializeSeqLengthUnknown)?)?;
+        self.plain(len.ok_or(Error::SeqLengthUnknown)?)?;
         Ok(self)
     }
 
@@ -226,7 +229,7 @@ impl SerializeStruct for Named<'_> {
     /// Fails if today's type has lost a field of the layout, or has them in another order.
     fn end(self) -> Result<()> {
         let is_complete = self.fields.is_none_or(<[&str]>::is_empty);
-        is_complete.then_some(()).ok_or(Error::SerdeSerCustom)
+        is_complete.ok_or_else(|| Error::custom("a field of the layout is missing"))
     }
 }
 

@@ -125,7 +125,7 @@ impl From<SignInRefusal> for Refusal {
 
 /// Passes if the condition holds.
 fn require(condition: bool, otherwise: SignInRefusal) -> Result<(), SignInRefusal> {
-    condition.then_some(()).ok_or(otherwise)
+    condition.ok_or(otherwise)
 }
 
 impl State {

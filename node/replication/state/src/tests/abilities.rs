@@ -53,7 +53,7 @@ fn what_only_a_newer_program_can_name_is_kept() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
     let unknown: MemberCapabilities =
-        postcard::from_bytes(&postcard::to_stdvec(&(1u32 << 30 | 4)).unwrap()).unwrap();
+        postcard::from_bytes(&postcard::to_vec(&(1u32 << 30 | 4)).unwrap()).unwrap();
     apply(&mut state, describe("a", 1, unknown));
     let kept = restored(&state);
     assert_eq!(kept.capabilities(), unknown);

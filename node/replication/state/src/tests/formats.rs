@@ -459,7 +459,7 @@ fn hot_commands_keep_their_positions() {
         .iter()
         .flat_map(|e| &e.commands)
         .filter(|c| c.is_hot());
-    let position = |command| postcard::to_stdvec(command).unwrap()[0];
+    let position = |command| postcard::to_vec(command).unwrap()[0];
     let positions = std::collections::BTreeSet::from_iter(hot.map(position));
     assert_eq!(
         positions,

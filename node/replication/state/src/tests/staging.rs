@@ -83,7 +83,7 @@ fn with_port(state: &State, port: u16) -> Policy {
 }
 
 fn size(command: &Command) -> usize {
-    postcard::to_stdvec(command).unwrap().len()
+    postcard::to_vec(command).unwrap().len()
 }
 
 #[test]

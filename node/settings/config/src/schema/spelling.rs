@@ -12,7 +12,7 @@ impl Key {
         }
         let quoted = text.starts_with(['"', '\'', '[', '{']);
         let literal = text.parse().ok().filter(|_| quoted);
-        let list_without_quotes = text.strip_prefix('[').and_then(|t| t.strip_suffix(']'));
+        let list_without_quotes = text.strip_circumfix('[', ']');
         let text = list_without_quotes.unwrap_or(text);
         let boolean = match text {
             "yes" | "true" | "on" | "1" => Some(true),

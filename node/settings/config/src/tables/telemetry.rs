@@ -84,7 +84,7 @@ impl Textual for OtlpEndpoint {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
             None => (rest, Some(OTLP_PORT)),
         };
-        let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
+        let bracketed = host.strip_circumfix('[', ']');
         let in_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         let host = match bracketed {
             Some(address) => Some(address).filter(|a| a.parse::<Ipv6Addr>().is_ok()),

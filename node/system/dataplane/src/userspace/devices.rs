@@ -115,7 +115,7 @@ impl Devices {
     }
 
     /// Some of a worker's devices that have packets. The devices take turns.
-    pub(crate) fn ready(&self, worker: usize) -> SmallVec<[Arc<Device>; AT_ONCE]> {
+    pub(crate) fn ready(&self, worker: usize) -> SmallVec<Arc<Device>, AT_ONCE> {
         let mut events = [EpollEvent::empty(); AT_ONCE];
         let count = self.polls[worker].wait(&mut events, PollTimeout::ZERO);
         let table = self.table.load();

@@ -28,7 +28,7 @@ impl ReservationMeter {
         let add = |left: i64| Some(left.saturating_add(count));
         let _ = self
             .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         self.reported.store(false, Ordering::Release);
     }
 

@@ -48,7 +48,7 @@ impl SenderLock {
         };
         let before = self
             .state
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, free);
+            .try_update(Ordering::AcqRel, Ordering::Acquire, free);
         before.is_ok_and(|before| before & !WANTED == 0)
     }
 

@@ -110,9 +110,9 @@ impl Tun {
         if virtio::LEN + packet.len() > COPIED {
             return self.write_parts(&[IoSlice::new(&header), IoSlice::new(packet)]);
         }
-        let mut whole = SmallVec::<[u8; COPIED]>::new();
-        whole.extend_from_slice(&header);
-        whole.extend_from_slice(packet);
+        let mut whole = SmallVec::<u8, COPIED>::new();
+        whole.extend_from_slice_copy(&header);
+        whole.extend_from_slice_copy(packet);
         self.writer().write(&whole).map(|_| ())
     }
 

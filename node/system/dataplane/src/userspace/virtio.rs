@@ -75,8 +75,8 @@ mod tests {
     fn header(flags: u8, gso: u8, rest: [u16; 4]) -> [u8; LEN] {
         let mut header = [0; LEN];
         (header[0], header[1]) = (flags, gso);
-        for (to, value) in header[2..].chunks_exact_mut(2).zip(rest) {
-            to.copy_from_slice(&value.to_ne_bytes());
+        for (to, value) in header[2..].as_chunks_mut().0.iter_mut().zip(rest) {
+            *to = value.to_ne_bytes();
         }
         header
     }

@@ -176,9 +176,7 @@ impl SequenceRange {
 /// Checks that a range is non-empty and within the sequence number space.
 fn possible(range: &Range<u64>, esn: bool) -> Result<(), InvalidRange> {
     let fits = esn || range.end <= 1 << 32;
-    (!range.is_empty() && fits && range.end > 1)
-        .then_some(())
-        .ok_or(InvalidRange)
+    (!range.is_empty() && fits && range.end > 1).ok_or(InvalidRange)
 }
 
 #[cfg(test)]

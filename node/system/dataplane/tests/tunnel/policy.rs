@@ -237,19 +237,22 @@ fn errors_of_routers_come_back_by_narrow_selectors() {
 
 #[test]
 fn after_a_clean_stop_nothing_leaks_even_if_the_routing_rules_are_removed() {
-    for is_unprotected in [false, true] {
-        let Pair { a, b, .. } = Pair::new();
-        if is_unprotected {
-            a.plane.unprotect_all().unwrap();
+    privileged(|| {
+        for is_unprotected in [false, true] {
+            let Pair { a, b, .. } = Pair::new();
+            if is_unprotected {
+                a.plane.unprotect_all().unwrap();
+            }
+            let host = a.end();
+            let _peer = b.end();
+            // As systemd-networkd does when it restarts.
+            if !is_unprotected {
+                host.ip("rule del table 220");
+            }
+            host.ip("route add default via 192.0.2.2");
+            let sent =
+                host.run(|| std::net::UdpSocket::bind("0.0.0.0:0")?.send_to(b"?", "10.2.0.1:9"));
+            assert_eq!(sent.is_ok(), is_unprotected, "{sent:?}");
         }
-        let host = a.end();
-        let _peer = b.end();
-        // As systemd-networkd does when it restarts.
-        if !is_unprotected {
-            host.ip("rule del table 220");
-        }
-        host.ip("route add default via 192.0.2.2");
-        let sent = host.run(|| std::net::UdpSocket::bind("0.0.0.0:0")?.send_to(b"?", "10.2.0.1:9"));
-        assert_eq!(sent.is_ok(), is_unprotected, "{sent:?}");
-    }
+    });
 }

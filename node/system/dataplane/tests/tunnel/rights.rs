@@ -11,7 +11,7 @@ use evergate_model::{
     },
     selector::{SelectorTemplate, TrafficSelector},
 };
-use evergate_netns::{Host, PATIENCE};
+use evergate_netns::{Host, PATIENCE, privileged};
 use socket2::{Domain, Socket, Type};
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
@@ -310,94 +310,102 @@ impl Ruled {
 
 #[test]
 fn both_planes_decide_each_case_alike() {
-    for by_table in [false, true] {
-        let ruled = Ruled::new(rights(None), by_table);
-        let hosts = [&ruled.pair.b.host, &ruled.pair.a.host];
-        let numbered = || cases().into_iter().zip(FIRST_HOP_LIMIT..);
-        let counters = numbered().map(|((_, other, ..), n)| match other.contains(':') {
-            true => format!("ip6 hoplimit {n} counter;"),
-            false => format!("ip ttl {n} counter;"),
-        });
-        let chain = format!(
-            "type filter hook prerouting priority 0; {}",
-            String::from_iter(counters)
-        );
-        for host in hosts {
-            nft(
-                host,
-                format!("table inet seen {{ chain first {{ {chain} }}; }}"),
-            );
-        }
-        for ((way, other, content, _), hop_limit) in numbered() {
-            let other: IpAddr = other.parse().unwrap();
-            let client = CLIENT[usize::from(other.is_ipv6())].parse().unwrap();
-            let (source, destination) = [(client, other), (other, client)][way as usize];
-            let packet = content.packet(source, destination, hop_limit);
-            hosts[way as usize].run(move || {
-                let to = SocketAddr::new(destination, 0);
-                let raw = Socket::new(Domain::for_address(to), Type::RAW, Some(255.into()));
-                // A sender on the gateway itself learns that its packet is dropped.
-                let _ = raw.unwrap().send_to(&packet, &to.into());
+    privileged(|| {
+        for by_table in [false, true] {
+            let ruled = Ruled::new(rights(None), by_table);
+            let hosts = [&ruled.pair.b.host, &ruled.pair.a.host];
+            let numbered = || cases().into_iter().zip(FIRST_HOP_LIMIT..);
+            let counters = numbered().map(|((_, other, ..), n)| match other.contains(':') {
+                true => format!("ip6 hoplimit {n} counter;"),
+                false => format!("ip ttl {n} counter;"),
             });
+            let chain = format!(
+                "type filter hook prerouting priority 0; {}",
+                String::from_iter(counters)
+            );
+            for host in hosts {
+                nft(
+                    host,
+                    format!("table inet seen {{ chain first {{ {chain} }}; }}"),
+                );
+            }
+            for ((way, other, content, _), hop_limit) in numbered() {
+                let other: IpAddr = other.parse().unwrap();
+                let client = CLIENT[usize::from(other.is_ipv6())].parse().unwrap();
+                let (source, destination) = [(client, other), (other, client)][way as usize];
+                let packet = content.packet(source, destination, hop_limit);
+                hosts[way as usize].run(move || {
+                    let to = SocketAddr::new(destination, 0);
+                    let raw = Socket::new(Domain::for_address(to), Type::RAW, Some(255.into()));
+                    // A sender on the gateway itself learns that its packet is dropped.
+                    let _ = raw.unwrap().send_to(&packet, &to.into());
+                });
+            }
+            ruled.settle();
+            let seen = hosts.map(|host| nft(host, "list ruleset".into()));
+            for (case, n) in numbered() {
+                let has_arrived =
+                    seen[1 - case.0 as usize].contains(&format!(" {n} counter packets 1 "));
+                assert_eq!(has_arrived, case.3, "by the table: {by_table}, {case:?}");
+            }
         }
-        ruled.settle();
-        let seen = hosts.map(|host| nft(host, "list ruleset".into()));
-        for (case, n) in numbered() {
-            let has_arrived =
-                seen[1 - case.0 as usize].contains(&format!(" {n} counter packets 1 "));
-            assert_eq!(has_arrived, case.3, "by the table: {by_table}, {case:?}");
-        }
-    }
+    });
 }
 
 #[test]
 fn a_rule_means_the_address_before_the_hosts_translation() {
-    for by_table in [false, true] {
-        let ruled = Ruled::new(rights(None), by_table);
-        let chain = "type nat hook prerouting priority dstnat; ip daddr 10.1.0.7 meta l4proto { tcp, udp } dnat to 10.1.0.1:70;";
-        nft(
-            &ruled.pair.a.host,
-            format!("table ip published {{ chain first {{ {chain} }}; }}"),
-        );
-        let client = &ruled.ends[0];
-        let server = bind(&ruled.pair.a.host, "10.1.0.1:70");
-        client.send_to(b"?", "10.1.0.7:7").unwrap();
-        let (_, from) = uninterrupted(|| server.recv_from(&mut [0])).unwrap();
-        server.send_to(b"!", from).unwrap();
-        let (_, from) = uninterrupted(|| client.recv_from(&mut [0])).unwrap();
-        assert_eq!(from.to_string(), "10.1.0.7:7");
-    }
+    privileged(|| {
+        for by_table in [false, true] {
+            let ruled = Ruled::new(rights(None), by_table);
+            let chain = "type nat hook prerouting priority dstnat; ip daddr 10.1.0.7 meta l4proto { tcp, udp } dnat to 10.1.0.1:70;";
+            nft(
+                &ruled.pair.a.host,
+                format!("table ip published {{ chain first {{ {chain} }}; }}"),
+            );
+            let client = &ruled.ends[0];
+            let server = bind(&ruled.pair.a.host, "10.1.0.1:70");
+            client.send_to(b"?", "10.1.0.7:7").unwrap();
+            let (_, from) = uninterrupted(|| server.recv_from(&mut [0])).unwrap();
+            server.send_to(b"!", from).unwrap();
+            let (_, from) = uninterrupted(|| client.recv_from(&mut [0])).unwrap();
+            assert_eq!(from.to_string(), "10.1.0.7:7");
+        }
+    });
 }
 
 #[test]
 fn a_rate_holds_in_each_direction() {
-    for by_table in [false, true] {
-        let ruled = Ruled::new(rights(Some(1000)), by_table);
-        let [client, server] = &ruled.ends;
-        let passes = |from: &UdpSocket, to: &UdpSocket, patience| {
-            to.set_read_timeout(Some(patience)).unwrap();
-            let is_sent = from
-                .send_to(&vec![0; 55_000], to.local_addr().unwrap())
-                .is_ok();
-            is_sent && uninterrupted(|| to.recv(&mut [0])).is_ok()
-        };
-        assert!(passes(client, server, PATIENCE) && passes(client, server, PATIENCE));
-        assert!(!passes(client, server, Duration::from_millis(200)));
-        assert!(passes(server, client, PATIENCE));
-    }
+    privileged(|| {
+        for by_table in [false, true] {
+            let ruled = Ruled::new(rights(Some(1000)), by_table);
+            let [client, server] = &ruled.ends;
+            let passes = |from: &UdpSocket, to: &UdpSocket, patience| {
+                to.set_read_timeout(Some(patience)).unwrap();
+                let is_sent = from
+                    .send_to(&vec![0; 55_000], to.local_addr().unwrap())
+                    .is_ok();
+                is_sent && uninterrupted(|| to.recv(&mut [0])).is_ok()
+            };
+            assert!(passes(client, server, PATIENCE) && passes(client, server, PATIENCE));
+            assert!(!passes(client, server, Duration::from_millis(200)));
+            assert!(passes(server, client, PATIENCE));
+        }
+    });
 }
 
 #[test]
 fn rights_last_to_the_last_packet_and_change_at_once() {
-    let ruled = Ruled::new(rights(None), false);
-    let gateway = &ruled.pair.a.plane;
-    let [client, server] = &ruled.ends;
-    let denied = || gateway.totals().drops.get(DropReason::AccessDenied);
-    gateway.remove(SPI, Duration::from_secs(600)).unwrap();
-    client.send_to(b"?", "10.1.0.1:10").unwrap();
-    exchange(client, server, 1);
-    assert_eq!(denied(), 1);
-    gateway.set_rights(&[(SPI, Some(Arc::default()))]);
-    client.send_to(b"?", "10.1.0.1:9").unwrap();
-    crate::gateways::eventually("the denial", || denied() == 2);
+    privileged(|| {
+        let ruled = Ruled::new(rights(None), false);
+        let gateway = &ruled.pair.a.plane;
+        let [client, server] = &ruled.ends;
+        let denied = || gateway.totals().drops.get(DropReason::AccessDenied);
+        gateway.remove(SPI, Duration::from_secs(600)).unwrap();
+        client.send_to(b"?", "10.1.0.1:10").unwrap();
+        exchange(client, server, 1);
+        assert_eq!(denied(), 1);
+        gateway.set_rights(&[(SPI, Some(Arc::default()))]);
+        client.send_to(b"?", "10.1.0.1:9").unwrap();
+        crate::gateways::eventually("the denial", || denied() == 2);
+    });
 }

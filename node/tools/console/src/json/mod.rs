@@ -26,7 +26,7 @@ use evergate_proto::admin::{GetCallerRequest, Role};
 use evergate_tasks::Task;
 use futures::{StreamExt, future::ready, stream};
 use prost_reflect::{DynamicMessage, MethodDescriptor};
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Status, Streaming, client::Grpc};
 
@@ -280,6 +280,6 @@ fn lines(items: Streaming<DynamicMessage>, id: String) -> Body {
             Ok(line) => (line, Some((items, id))),
             Err(status) => (error::last_line(&status, &id), None),
         };
-        Some((Ok::<_, Infallible>(line), state))
+        Some((Ok::<_, !>(line), state))
     }))
 }

@@ -4,7 +4,7 @@ use super::{Page, one, visit::Visit};
 use axum::response::{IntoResponse, Sse, sse::Event};
 use evergate_proto::admin::WatchEventsRequest;
 use futures::{StreamExt, stream};
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// The families of events that concern the whole cluster. Those of tunnels come by the thousand, so
@@ -32,5 +32,5 @@ pub(super) async fn events(visit: Visit) -> Page {
         Some((event, events))
     });
     let opening = stream::iter([Event::default().retry(Duration::from_secs(1))]);
-    Ok(Sse::new(opening.chain(events).map(Ok::<_, Infallible>)).into_response())
+    Ok(Sse::new(opening.chain(events).map(Ok::<_, !>)).into_response())
 }

@@ -81,7 +81,7 @@ impl Plugins {
 
 /// The plugin of a setting `plugins.NAME.load`.
 fn plugin_of(setting: &Setting) -> Option<&str> {
-    setting.key.strip_prefix("plugins.")?.strip_suffix(".load")
+    setting.key.strip_circumfix("plugins.", ".load")
 }
 
 fn difference(name: &str, is_loaded: bool) -> Option<&'static str> {

@@ -37,7 +37,7 @@ fn typed(text: &str) -> Option<String> {
     let (prefix, data) = text.split_once(':')?;
     let number = match TYPES.iter().find(|(name, _)| *name == prefix) {
         Some((_, number)) => *number,
-        None => prefix.strip_prefix('{')?.strip_suffix('}')?.parse().ok()?,
+        None => prefix.strip_circumfix('{', '}')?.parse().ok()?,
     };
     Some(match data.strip_prefix('#') {
         Some(digits) => format!("{{{number}}}:0x{digits}"),

@@ -13,7 +13,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use socket2::{SockRef, TcpKeepalive};
-use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -140,7 +140,7 @@ async fn http(
         let server = Arc::clone(&server);
         let slot = Arc::clone(&slot);
         let response = request::answer(request, routes.clone(), server, slot, busy);
-        response.map(Ok::<_, Infallible>).boxed()
+        response.map(Ok::<_, !>).boxed()
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {

@@ -244,10 +244,9 @@ pub(super) fn updated(
     let has_new_key = !request.secret.is_empty();
     if has_new_key {
         let missing = || "the site has no pre-shared key of its own name".to_owned();
-        updates.wrong.check(
-            "secret",
-            before.has_secret.then_some(()).ok_or_else(missing),
-        );
+        updates
+            .wrong
+            .check("secret", before.has_secret.ok_or_else(missing));
         updates.secret.set(&["secret"], request.secret.as_str());
     }
     if !updates.wrong.0.is_empty() {

@@ -342,7 +342,7 @@ fn fresh_pairs_agree_and_can_be_stored() {
         assert_eq!(a.public().len(), group.public_len());
         let (answer, shared) = group.answer(a.public(), &mut Scripted(vec![], 9)).unwrap();
         assert_eq!(answer.len(), group.answer_len());
-        let stored: KeyPair = postcard::from_bytes(&postcard::to_allocvec(&a).unwrap()).unwrap();
+        let stored: KeyPair = postcard::from_bytes(&postcard::to_vec(&a).unwrap()).unwrap();
         assert_eq!(stored.agree(&answer), Ok(shared.clone()), "{group:?}");
         assert_ne!(b.agree(&answer), Ok(shared));
     }

@@ -79,10 +79,9 @@ impl CertRequests {
             };
             match *encoding {
                 encoding::X509 => {
-                    let names = data.chunks_exact(KEY_HASH_LEN);
-                    let names = names.filter_map(|n| <[u8; KEY_HASH_LEN]>::try_from(n).ok());
+                    let (names, _) = data.as_chunks::<KEY_HASH_LEN>();
                     let authorities = requested.authorities.get_or_insert_with(Vec::new);
-                    authorities.extend(names.take(MAX_REQUESTED));
+                    authorities.extend(names.iter().take(MAX_REQUESTED));
                 }
                 encoding::RAW_KEY => requested.raw_key = true,
                 _ => {}

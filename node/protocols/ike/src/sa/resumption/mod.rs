@@ -104,7 +104,7 @@ impl SavedSession {
         let is_known = nat::supported(payloads)
             || ends.transport.is_tcp()
             || self.direct_peer == Some(ends.remote.ip());
-        is_known.then_some(()).ok_or(TicketError::NatUnknown)
+        is_known.ok_or(TicketError::NatUnknown)
     }
 
     /// The result of an IKE_SESSION_RESUME exchange that consisted of these messages.

@@ -56,9 +56,7 @@ impl Expected {
         if peer.key.is_arbiter && !self.purpose.suits_arbiter() {
             Err("it is an arbiter's")
         } else if list.has_keys() {
-            is_listed
-                .then_some(())
-                .ok_or("the cluster does not list its key for that member")
+            is_listed.ok_or("the cluster does not list its key for that member")
         } else if self.pins.is_empty() || self.pins.contains(&peer.key.digest.into()) {
             Ok(())
         } else {

@@ -161,9 +161,7 @@ async fn handshake<'a>(
     let check_key = known.key_check(move |list: &MemberList| {
         let is_member = list.find(&other).is_some();
         was_member |= is_member;
-        (is_member || !was_member)
-            .then_some(())
-            .ok_or("the key is no longer a member's")
+        (is_member || !was_member).ok_or("the key is no longer a member's")
     });
     let stream = UntilRevoked::new(stream, chain, tls, check_key)?;
     let connection = MemberConnection { stream, peer };

@@ -324,7 +324,7 @@ async fn entries_cannot_change_places() {
             panic!("{second:?} {third:?}")
         };
         one.sealed = another.sealed.clone();
-        all.insert(2, postcard::to_stdvec(&second).unwrap());
+        all.insert(2, postcard::to_vec(&second).unwrap());
     });
     let error = open(config(), Storage::Memory(disk)).await.unwrap_err();
     let text = error.to_string();

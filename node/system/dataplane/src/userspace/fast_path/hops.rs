@@ -78,9 +78,7 @@ impl NextHops {
     pub(super) fn may_refresh(&self, now: u64) -> bool {
         let is_due = |before: u64| (now.saturating_sub(before) >= AT_MOST_EVERY).then_some(now);
         let relaxed = Ordering::Relaxed;
-        self.refreshed
-            .fetch_update(relaxed, relaxed, is_due)
-            .is_ok()
+        self.refreshed.try_update(relaxed, relaxed, is_due).is_ok()
     }
 
     /// Returns the next hop of a path's outer packets.

@@ -37,7 +37,7 @@ impl RxWorker {
     fn frames(&mut self, shared: &PlaneContext, frames: &mut Frames<'_>) {
         let holds = shared.enter(ThreadRole::In, self.worker);
         self.drain_inbox(&holds);
-        let mut packets = SmallVec::<[(OuterHeader, &mut [u8]); RING_BATCH]>::new();
+        let mut packets = SmallVec::<(OuterHeader, &mut [u8]), RING_BATCH>::new();
         for frame in frames.each() {
             let packet = frame.get_mut(ETHERNET..).unwrap_or_default();
             match OuterHeader::parse(packet) {
@@ -47,7 +47,7 @@ impl RxWorker {
         }
         for some in packets.chunks(AHEAD) {
             let spis = some.iter().filter_map(|(_, esp)| spi_of(esp));
-            let mut spis: SmallVec<[u32; AHEAD]> = spis.collect();
+            let mut spis: SmallVec<u32, AHEAD> = spis.collect();
             spis.dedup();
             if spis.len() > 1 {
                 shared.tables.look_ahead_in(&spis);

@@ -29,7 +29,7 @@ impl TxWorker {
             for mut frames in port.receive(self.worker, Side::Inner) {
                 let count = frames.count();
                 let lost = frames.newly_lost();
-                let mut packets: SmallVec<[&mut [u8]; RING_BATCH]> =
+                let mut packets: SmallVec<&mut [u8], RING_BATCH> =
                     frames.each().filter_map(forwarded).collect();
                 let traffic = &shared.traffic;
                 traffic.dropped_many(DropReason::Overrun, lost);
@@ -50,7 +50,7 @@ impl TxWorker {
 /// Prefetches the state needed to send these packets.
 fn look_ahead(shared: &PlaneContext, packets: &[&mut [u8]]) {
     let parsed = packets.iter().filter_map(|bytes| packet::parse(bytes).ok());
-    let mut flows: SmallVec<[PacketSelectors; AHEAD]> = parsed.map(|p| p.selectors).collect();
+    let mut flows: SmallVec<PacketSelectors, AHEAD> = parsed.map(|p| p.selectors).collect();
     flows.dedup();
     if flows.len() > 1 {
         shared.tables.look_ahead_out(&flows);

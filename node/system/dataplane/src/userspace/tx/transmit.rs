@@ -75,7 +75,7 @@ fn send_all(shared: &PlaneContext, worker: usize, tx_batch: &TxBatch) {
     };
     let runs = tx_batch.runs().iter();
     let runs = runs.filter(|run| allowed(run) && !transmit.by_return_path(run));
-    let mut runs: SmallVec<[&GsoRun; MAX_PACKETS]> = runs.collect();
+    let mut runs: SmallVec<&GsoRun, MAX_PACKETS> = runs.collect();
     transmit.by_fast_path(worker, &mut runs);
     let sockets = shared.sockets.of(worker);
     for (index, socket) in sockets.all().iter().enumerate() {
@@ -96,7 +96,7 @@ impl<'t> Transmit<'t> {
         runs: &[&'t GsoRun],
     ) {
         let together = socket.role == SocketRole::Nat && socket.supports_gso();
-        let mut messages = SmallVec::<[TxMessage<'_>; MAX_PACKETS]>::new();
+        let mut messages = SmallVec::<TxMessage<'_>, MAX_PACKETS>::new();
         for &run in runs.iter().filter(|run| is_meant(run)) {
             if together && !run.to.fragmentable {
                 messages.push(self.message(run, 0..run.count));
@@ -118,7 +118,7 @@ impl<'t> Transmit<'t> {
                 socket.send_fragmentable(outgoing).map(|()| 1)
             } else {
                 let some = group[next..].iter().take(BATCH);
-                let outgoing: SmallVec<[_; BATCH]> = some.map(|m| self.outgoing(m)).collect();
+                let outgoing: SmallVec<_, BATCH> = some.map(|m| self.outgoing(m)).collect();
                 socket.send(&outgoing)
             };
             match sent {
@@ -174,7 +174,7 @@ impl<'t> Transmit<'t> {
         // packets one by one to get a result for each.
         socket.gso_failed(error);
         let alone = packets.clone().map(|i| self.message(run, i..i + 1));
-        self.send(socket, &alone.collect::<SmallVec<[_; MAX_PACKETS]>>());
+        self.send(socket, &alone.collect::<SmallVec<_, MAX_PACKETS>>());
     }
 
     fn outgoing<'m>(&self, message: &'m TxMessage<'t>) -> Outgoing<'m> {

@@ -82,9 +82,7 @@ impl Relayed {
         let short = without_domain(&self.name);
         let short = short.split_once('@').map_or(short, |(user, _)| user);
         self.is_shortened = may_shorten && is_same_name(given, short);
-        self.is_shortened
-            .then_some(())
-            .ok_or(LoginFailure::OtherName)
+        self.is_shortened.ok_or(LoginFailure::OtherName)
     }
 
     /// The claimed name as the peer has encoded it.

@@ -35,7 +35,7 @@ fn radius(request: &RelayRequest) -> RelayAnswer {
         }
         other => panic!("{other:?}"),
     };
-    let state = postcard::to_allocvec(&server).unwrap();
+    let state = postcard::to_vec(&server).unwrap();
     RelayAnswer::Challenge {
         packet: packet.into(),
         state,

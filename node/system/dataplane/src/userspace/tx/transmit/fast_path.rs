@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use std::net::SocketAddr;
 
 /// The runs of a batch that are yet to be sent.
-type Runs<'t> = SmallVec<[&'t GsoRun; MAX_PACKETS]>;
+type Runs<'t> = SmallVec<&'t GsoRun, MAX_PACKETS>;
 
 impl Transmit<'_> {
     /// Sends the runs that the fast path can carry, and leaves the others for their sockets.
