@@ -5202,8 +5202,8 @@ pub struct ChangeOptions {
     /// Report the changes without applying them.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
-    /// Apply even if this ends tunnels of other connections, or removes a virtual gateway that has IKE
-    /// SAs.
+    /// Apply even if this ends tunnels of other connections, removes a virtual gateway that has IKE
+    /// SAs, or adds a first hook that the member cannot run.
     #[prost(bool, tag = "3")]
     pub force: bool,
     /// As in ApplyConfigRequest.
@@ -5241,6 +5241,9 @@ pub struct CreateResourceRequest {
     /// The conditions.
     #[prost(message, optional, tag = "6")]
     pub options: ::core::option::Option<ChangeOptions>,
+    /// A resource of the same kind that this change deletes, such as the access rule "everybody".
+    #[prost(string, tag = "7")]
+    pub replaces: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CreateResourceRequest {
     const NAME: &'static str = "CreateResourceRequest";
@@ -6458,6 +6461,7 @@ pub mod admin_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -9093,6 +9097,7 @@ pub mod admin_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.

@@ -334,6 +334,25 @@ fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
     ensure!(member.status()?["policy_version"] == version);
     send(path, &format!("{second}&{}", consent(again)?))?.has_status(303)?;
 
+    // A secret's diff is always the same, so only its version shows the other change.
+    member.ctl(&[
+        "set",
+        "secret",
+        "s",
+        "--create",
+        "ids=s.test",
+        "secret=first",
+    ])?;
+    let opened = member.status()?["policy_version"].clone();
+    let path = "/configuration/secrets/edit";
+    let own = format!("name=s&version={opened}&opened={opened}&key:secret=alice");
+    let unaware = consent(send(path, &own)?)?;
+    member.ctl(&["set", "secret", "s", "secret=bob"])?;
+    let conflict = send(path, &format!("{own}&{unaware}"))?;
+    let said = conflict.text();
+    ensure!(said.contains("has changed the same entry"), "{said}");
+    send(path, &format!("{own}&{}", consent(conflict)?))?.has_status(303)?;
+
     for (kind, fields, loss) in [
         (
             "connections",

@@ -19,7 +19,7 @@ struct BadChange {
     verdict: &'static str,
 }
 
-const BAD_CHANGES: [BadChange; 4] = [
+const BAD_CHANGES: [BadChange; 5] = [
     BadChange {
         entries: "[connections.globex]\nremote.id = 'globex.test'\n\
                   children.net = { local_ts = ['10.10.2.0/24'], remote_ts = ['10.10.1.0/24'] }",
@@ -51,9 +51,16 @@ const BAD_CHANGES: [BadChange; 4] = [
         commands: &["set access void --create everybody=true to=10.10.2.10 except=10.10.2.0/24"],
         verdict: "rule \"void\" allows nothing",
     },
+    BadChange {
+        entries: "[access.wiki]\ngroups = ['staff']\nto = ['10.10.2.200[tcp/443]']",
+        commands: &["set access wiki --create groups=staff to=10.10.2.200[tcp/443]"],
+        verdict: "rule \"wiki\" restricts nobody",
+    },
 ];
 
-const POOL: &str = "[pools.staff]\naddrs = '10.99.0.0/24'\ndns = ['10.10.2.53']";
+/// The entries that the bad changes are at odds with.
+const PRESENT: &str = "[pools.staff]\naddrs = '10.99.0.0/24'\ndns = ['10.10.2.53']\n\
+                       [access.everybody]\neverybody = true\nto = ['10.10.2.128/25']";
 
 fn ctl(duo: &Duo, line: &str) -> Result<String> {
     duo.member.ctl(&Vec::from_iter(line.split_whitespace()))
@@ -72,7 +79,7 @@ fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
     duo.peer.initiate(C1, C1)?;
     let before = duo.agree(1)?;
     let file = duo.member.dir().join("evergate.toml").display().to_string();
-    let good = format!("{}\n{POOL}\n", fs::read_to_string(&file)?);
+    let good = format!("{}\n{PRESENT}\n", fs::read_to_string(&file)?);
     fs::write(&file, &good)?;
     ctl(&duo, "reload")?;
     let history = ctl(&duo, "config history")?;
@@ -96,6 +103,8 @@ fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
     is_refused(misspelt, "there is no child \"c2\"")?;
     let wide = "set access ssh --create everybody=true to=10.10.2.20/24[tcp/22]";
     is_refused(ctl(&duo, wide), "10.10.2.20 for that host, or 10.10.2.0/24")?;
+    let hook = "set connection c1 children.c1.updown=/bin/true";
+    is_refused(ctl(&duo, hook), "this member runs no hook")?;
     ensure!(ctl(&duo, "config history")? == history);
     duo.keeps(&before)?;
     duo.finish().map(drop)

@@ -96,8 +96,8 @@ impl Company {
             evergate ctl remote-access enable
             evergate ctl portal enable --url {URL}
             evergate ctl set portal title={OFFICE}
-            evergate ctl set access office --create groups=staff to=10.10.2.0/24
             evergate ctl delete access everybody
+            evergate ctl set access office --create groups=staff to=10.10.2.0/24
             evergate ctl user add carol --group staff --password-file -
             evergate ctl set quota staff --create groups=staff rate=20Mbit monthly_volume=50G
             echo '{PASSWORD}' | evergate ctl profile --user carol --format strongswan \

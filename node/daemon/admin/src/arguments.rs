@@ -104,7 +104,7 @@ arguments! {
     ChangeUsersCaRequest: change;
     ChangeOptions: expected_version, force, confirm_within_seconds;
     ConfirmConfigRequest: version;
-    CreateResourceRequest: kind, name, before, options;
+    CreateResourceRequest: kind, name, before, replaces, options;
     DeleteResourceRequest: kind, name, options;
     DrainGatewaysRequest: gateways, member, to, undo;
     DrainMemberRequest: member, undo, until_restart;

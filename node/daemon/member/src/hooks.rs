@@ -20,6 +20,8 @@ const ANNOUNCED: &str = "announced.json";
 pub(crate) struct MemberHooks {
     updown: Hooks,
     pub(crate) routes: Arc<RouteHooks>,
+    /// Why no hook is run, if that is so.
+    pub(crate) refusal: Option<String>,
     over: CancellationToken,
     task: TaskTracker,
 }
@@ -56,7 +58,12 @@ impl MemberHooks {
         let changes = changes.take_until(over.clone().cancelled_owned());
         Task::essential("route-hooks")
             .spawn_tracked(&task, Arc::clone(&routes).run(changes.boxed()));
+        let refusal = match &launcher {
+            HookLauncher::Refused(why) => Some(why.clone()),
+            HookLauncher::Confined(..) | HookLauncher::Trusted(_) => None,
+        };
         Self {
+            refusal,
             updown: Hooks::start(&gateways.parts, &member.name, events, launcher),
             routes,
             over,

@@ -8,11 +8,12 @@ use evergate_config::changes::describe;
 use evergate_gateway::service::authenticator::Authenticator;
 use evergate_ike::certificate::KnownCrls;
 
-/// Takes a change through the door, with the CRLs that this member has.
+/// Takes a change through the door, with the CRLs that this member has, and its means to run hooks.
 ///
 /// # Errors
 /// If the door refuses it.
-pub async fn admit(node: &RunningMember, change: Change) -> Result<Admitted, ChangeError> {
+pub async fn admit(node: &RunningMember, mut change: Change) -> Result<Admitted, ChangeError> {
+    change.hook_refusal.clone_from(&node.hooks.refusal);
     let fetched = node.credentials.fetched_crls().borrow().clone();
     let held = node.credentials.held_crls(&change.resulting()).await;
     changes::admit(&node.replica, change, KnownCrls { held, fetched }).await

@@ -49,6 +49,8 @@ pub struct Change {
     pub force: bool,
     /// The time after which the change is rolled back, unless it is confirmed.
     pub confirm_within: Option<Duration>,
+    /// Why the member that takes the change runs no hook, if that is so.
+    pub hook_refusal: Option<String>,
 }
 
 impl Change {
@@ -68,7 +70,15 @@ impl Change {
             author: author.to_owned(),
             force: false,
             confirm_within: None,
+            hook_refusal: None,
         }
+    }
+
+    /// Says why the change would not work, if `after` has a first hook that cannot run.
+    pub(crate) fn idle_hook(&self, after: &Policy) -> Option<String> {
+        let why = self.hook_refusal.as_ref()?;
+        (after.has_hooks() && !self.before.has_hooks())
+            .then(|| format!("the change adds a hook, and this member runs no hook: {why}"))
     }
 
     /// The policy after the change.

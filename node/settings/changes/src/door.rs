@@ -67,7 +67,7 @@ pub fn admit(
     now: UnixMillis,
 ) -> Result<Admitted, Refused> {
     let after = Arc::new(change.resulting());
-    guards::check(state, &change, &after)?;
+    guards::check(state, &change, &after, now)?;
     let mut review = Review {
         changes: changes::between(&change.before, &after),
         after: Arc::clone(&after),
@@ -80,6 +80,7 @@ pub fn admit(
         let effects = Effects::of(state, (&change.before, &after), crls, now);
         state.read(|state| changes::count_sas(&mut review.changes, &change.before, state.sas()));
         let objection = consent::objection(&change, &review.changes, &effects.losses);
+        let objection = objection.or_else(|| change.idle_hook(&after));
         review.warnings = state.read(|state| warnings::of(state, &change, &after));
         effects.enter_into(&mut review, &change.before);
         if let Some(why) = objection.filter(|_| !change.force) {

@@ -1,9 +1,10 @@
 //! The guards of the door. A document may have only some tables, so these run on the whole policy
 //! that results.
 
-use crate::{Change, Origin, ReadState, Refused, added_faults};
+use crate::{Change, EVERYBODY, Origin, ReadState, Refused, added_faults, effects, faults};
 use evergate_config::{profile_conflicts, unknown_group};
 use evergate_ike::policy::{Policy, groups_in};
+use evergate_model::UnixMillis;
 use evergate_state::{MemberCapabilities, Refusal, State};
 
 /// Runs all guards.
@@ -11,6 +12,7 @@ pub(crate) fn check(
     state: &impl ReadState,
     change: &Change,
     after: &Policy,
+    now: UnixMillis,
 ) -> Result<(), Refused> {
     let before = &*change.before;
     let current = state.read(State::policy_version);
@@ -39,10 +41,14 @@ pub(crate) fn check(
         // These paths and groups have passed the door before.
         Origin::Rollback | Origin::Upkeep => {}
     }
-    match added_faults(before, after) {
-        faults if faults.is_empty() => Ok(()),
-        faults => Err(Refused::Faults(faults)),
+    let mut added = added_faults(before, after);
+    if let Some(shadowed) = faults::shadowed(before, after).next()
+        && let Some(fault) = added.iter_mut().find(|fault| **fault == shadowed)
+        && let Some(loss) = effects::loss_without(state, (&change.before, after), EVERYBODY, now)
+    {
+        fault.text += &format!("; then {loss}");
     }
+    added.is_empty().ok_or(Refused::Faults(added))
 }
 
 /// Without its interface, nothing would keep a child's traffic from leaving in the clear.

@@ -24,6 +24,6 @@ mod warnings;
 
 pub use change::{Change, Origin};
 pub use door::{Admitted, Review, admit};
-pub use faults::{Fault, Servers, added_faults, faults_of};
+pub use faults::{EVERYBODY, Fault, Servers, added_faults, faults_of};
 pub use read::ReadState;
 pub use refusal::Refused;

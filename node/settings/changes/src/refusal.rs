@@ -13,10 +13,11 @@ pub enum Refused {
     /// The change adds these faults to the policy.
     #[error("{}", Vec::from_iter(.0.iter().map(|fault| &fault.text[..])).join("; "))]
     Faults(Vec<Fault>),
-    /// The change ends tunnels that it does not name, and is not forced.
+    /// The change ends tunnels that it does not name or adds a hook that cannot run, and is not
+    /// forced.
     #[error("{why}; nothing was changed{advice}")]
     Unforced {
-        /// What would end.
+        /// What needs force.
         why: String,
         /// How to force the change, if its entrance has a way.
         advice: &'static str,

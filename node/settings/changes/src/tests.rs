@@ -253,3 +253,57 @@ fn people_who_reach_less_or_more_are_counted() {
         ["2 users will reach less: alice, bob"]
     );
 }
+
+#[test]
+fn a_rule_that_everybody_shadows_is_refused_with_the_cost_of_the_remedy() {
+    let people = "[connections.people]\npools = ['p']\naccess_rules = true\nremote.auth = 'eap-mschapv2'\n\
+                  children.net.local_ts = ['10.1.0.0/16']\n[pools.p]\naddrs = '10.99.0.0/24'\n[users.bob]\n";
+    let wide = |more| {
+        format!("{people}[access.everybody]\neverybody = true\nto = ['10.1.0.0/17']\n{more}\n")
+    };
+    let wiki =
+        |more| format!("[access.wiki]\ngroups = ['staff']\nto = ['10.1.0.5[tcp/443]']\n{more}\n");
+    let both = wide("") + &wiki("");
+    let state = state_with(&wide(""));
+    let refused = at_door(&state, document(&state, &both, Origin::Edit)).unwrap_err();
+    let said = refused.to_string();
+    assert!(said.contains("--replace everybody"), "{said}");
+    assert!(said.ends_with("then 1 user will reach less: bob"), "{said}");
+    assert_eq!(
+        blamed(&format!("{people}{}", wiki("")), &both),
+        ["access.wiki.to"]
+    );
+    assert!(blamed(&both, &format!("{both}expires = '2040-01-01'")).is_empty());
+    for after in [
+        format!("{people}{}", wiki("")),
+        wide("except = ['10.1.0.0/24']") + &wiki(""),
+        wide("expires = '2040-01-01'") + &wiki(""),
+        wide("sources = ['local']") + &wiki("sources = ['certificate']"),
+        wide("") + &wiki("from = ['10.1.0.5']"),
+        wide("") + &wiki("before_sign_in = true"),
+        both.replace("10.1.0.5", "10.1.200.5"),
+    ] {
+        assert_eq!(blamed(&wide(""), &after), [""; 0], "{after}");
+    }
+}
+
+#[test]
+fn a_first_hook_that_cannot_run_needs_force() {
+    let plain = site("acme", "10.0.0.0/24", "");
+    let hooked = site("acme", "10.0.0.0/24", "updown = '/bin/true'");
+    let verdict = |before: &str, after: &str, force| {
+        let state = state_with(before);
+        let change = Change {
+            force,
+            hook_refusal: Some("restart it".to_owned()),
+            ..document(&state, after, Origin::Edit)
+        };
+        at_door(&state, change).map(|admitted| admitted.into_review().warnings)
+    };
+    std::assert_matches!(
+        verdict(&plain, &hooked, false),
+        Err(Refused::Unforced { .. })
+    );
+    assert!(verdict(&plain, &hooked, true).unwrap()[0].ends_with("restart it"));
+    assert!(verdict(&hooked, &hooked.replace("true'", "false'"), false).is_ok());
+}

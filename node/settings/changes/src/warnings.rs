@@ -16,6 +16,8 @@ pub(crate) fn of(state: &State, change: &Change, after: &Policy) -> Vec<String> 
     all.extend(returning(state, after));
     all.extend(review::widenings(&change.before, after));
     all.extend(review::confinements(&change.before, after));
+    let idle_hook = change.idle_hook(after).filter(|_| change.force);
+    all.extend(idle_hook.map(|why| format!("warning: {why}")));
     if change.confirm_within.is_none() && state.policy_trial().is_some() {
         all.push("warning: this change also confirms the one before it".to_owned());
     }

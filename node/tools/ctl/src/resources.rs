@@ -75,6 +75,9 @@ pub(super) struct SetArgs {
     /// Create the entry; without this option the entry must exist
     #[arg(long)]
     create: bool,
+    /// Remove the named entry of the same kind in the same change, such as the rule everybody
+    #[arg(long, value_name = "NAME", requires = "create")]
+    replace: Option<String>,
     /// Take all keys of the entry from this file, as `get` prints them; - is standard input
     #[arg(long)]
     file: Option<PathBuf>,
@@ -368,6 +371,7 @@ async fn set(
             files,
             before,
             options,
+            replaces: wanted.replace.clone().unwrap_or_default(),
         };
         client.create_resource(timed(arguments, request)).await
     } else {

@@ -243,12 +243,11 @@ impl Administrator<'_> {
         ])?;
         self.browser.select("Traffic 1", "TCP")?;
         self.browser.click("Review")?;
+        self.browser.wait_for("main", "restricts nobody, because")?;
+        self.browser.tick("Replace the rule everybody")?;
+        self.browser.click("Review")?;
         self.apply("rule-form")?;
         self.browser.wait_for("[data-rule=wiki]", "TCP port 8001")?;
-        self.browser.wait_for(".banner", "restrict nobody")?;
-        self.go(&[("Remove everybody", "Remove the rule")])?;
-        self.apply("rule-removal")?;
-        self.browser.wait_for("title", "Rules")?;
         // A form that is sent as it was opened changes nothing.
         self.go(&[("Edit wiki", "Edit the rule")])?;
         self.browser.click("Review")?;

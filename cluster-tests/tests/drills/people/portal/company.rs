@@ -134,10 +134,9 @@ fn configure(member: &Member, provider: &Provider) -> Result<()> {
              --client-id {CLIENT_ID} --client-secret-file {secret} --allow-group staff"
         ),
         "set oidc company check_interval=1s console_operators=network".to_owned(),
-        format!("set access wiki --create groups=staff {TO_WIKI}"),
+        format!("set access wiki --create --replace everybody groups=staff {TO_WIKI}"),
         "set access builds --create groups=developers to=10.10.2.10[tcp/8003]".to_owned(),
         "set access finance --create groups=finance to=10.10.2.128/25".to_owned(),
-        "delete access everybody".to_owned(),
         // A member reports each sixteenth of the volume, and a large one only twice a minute.
         "set quota staff --create groups=staff rate=4Mbit monthly_volume=48M".to_owned(),
     ] {

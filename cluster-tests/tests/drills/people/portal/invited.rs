@@ -42,9 +42,8 @@ impl Office {
         let options = "--name 192.0.2.2 --local-net 10.10.2.0/24";
         enable_remote_access(&mut lab, &member, options)?;
         ctl(&member, &format!("portal enable --url {URL}"))?;
-        let rule = format!("set access wiki --create groups=staff {TO_WIKI}");
+        let rule = format!("set access wiki --create --replace everybody groups=staff {TO_WIKI}");
         ctl(&member, &rule)?;
-        ctl(&member, "delete access everybody")?;
         Ok(Self {
             _portal: portal::start(&lab, "gw", &member)?,
             anybody: portal::client(&lab, "One-time code")?,

@@ -75,6 +75,7 @@ impl PolicyCall<'_> {
                 author: self.call.caller.name.clone(),
                 force: terms.force,
                 confirm_within: terms.confirm_within,
+                hook_refusal: None,
             };
             match self.attempt(change, terms).await {
                 Err(DocumentError::Other(AdminError::Superseded(_)))
@@ -83,7 +84,7 @@ impl PolicyCall<'_> {
             }
         };
         warnings.extend(review.warnings);
-        warnings.extend(self.warnings_of_host(&before, &review.after));
+        warnings.extend(self.warnings_of_host(&review.after));
         Ok(ApplyConfigResponse {
             version,
             warnings,
@@ -134,17 +135,13 @@ impl PolicyCall<'_> {
         }
     }
 
-    /// What this host's routes and privileges have against a policy.
-    fn warnings_of_host(&self, before: &Policy, after: &Policy) -> Vec<String> {
+    /// What this host's routes have against a policy.
+    fn warnings_of_host(&self, after: &Policy) -> Vec<String> {
         let Some(here) = self.here else {
             return Vec::new();
         };
         let members = reach::known_members(self.node.replica.cluster());
-        let mut all = here.reached_otherwise(after, &members);
-        let gets_hooks = after.has_hooks() && !before.has_hooks();
-        if let Some(why) = here.privileges.hook_refusal().filter(|_| gets_hooks) {
-            all.push(format!("{} runs no hook: {why}", self.node.name));
-        }
+        let all = here.reached_otherwise(after, &members);
         Vec::from_iter(all.iter().map(|text| format!("warning: {text}")))
     }
 }

@@ -272,6 +272,27 @@ fn kept(node: &MemberHandle, version: u64) -> Result<Arc<Policy>, AdminError> {
     found.map(|revision| revision.policy).ok_or_else(unknown)
 }
 
+/// The refusal of a change because `subject` is no longer as in the `expected` version. It names
+/// the latest version whose policy and the one before it `differ`.
+fn conflict(
+    node: &MemberHandle,
+    subject: &str,
+    expected: u64,
+    differ: impl Fn(&Policy, &Policy) -> bool,
+) -> AdminError {
+    let all = applied(node);
+    let mut steps = all
+        .array_windows()
+        .take_while(|[own, _]| own.version > expected);
+    let latest = steps.find(|[own, before]| differ(&before.policy, &own.policy));
+    let by = latest.map(|[own, _]| format!(", last by {} in version {}", own.author, own.version));
+    let current = all.first().map_or(0, |revision| revision.version);
+    AdminError::Superseded(format!(
+        "{subject} has changed since version {expected}{}; the policy is at version {current}",
+        by.unwrap_or_default()
+    ))
+}
+
 pub(crate) fn revisions(node: &MemberHandle) -> ListRevisionsResponse {
     let all = applied(node);
     let revisions = all.iter().enumerate().map(|(at, revision)| {

@@ -8,6 +8,7 @@ use super::{
     resources::parse,
     sites::site::violation,
 };
+use evergate_changes::EVERYBODY;
 use evergate_config::{
     PolicyTable,
     edit::{Edit, Edited},
@@ -17,9 +18,6 @@ use evergate_ike::policy::{Connection, Policy};
 use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{ApplyConfigResponse, EnablePortalRequest, EnablePortalResponse};
 use toml::toml;
-
-/// The name of the rule that keeps everybody's access.
-const RULE: &str = "everybody";
 
 impl PolicyCall<'_> {
     /// Answers EnablePortal.
@@ -75,7 +73,7 @@ fn enabled(
         let to = allowed.clone();
         entries.add(
             PolicyTable::Access,
-            RULE,
+            EVERYBODY,
             toml! { everybody = true to = to },
         );
     }
@@ -192,7 +190,7 @@ mod tests {
         assert!(policy.access.provider("company").is_some());
         assert_eq!(
             crate::config::remote_access::describe(&policy).open_rules,
-            [RULE]
+            [EVERYBODY]
         );
         assert!(PolicyTable::Acme.names(&policy).contains(&"portal"));
         assert!(enabled(&policy, &request()).is_err());

@@ -3,7 +3,8 @@
 use super::{
     DocumentError, PolicyCall,
     change::{MAX_ATTEMPTS, options},
-    kept, named_files,
+    conflict, kept, named_files,
+    sites::entry,
 };
 use evergate_api::{AdminError, blocking, search::Search, walk};
 use evergate_changes::Origin;
@@ -146,6 +147,8 @@ pub(crate) struct ResourceChange {
     edit: Result<Edit, AdminError>,
     files: Vec<NamedFile>,
     before: String,
+    /// The entry that the same change deletes; empty for none.
+    replaces: String,
     options: Option<ChangeOptions>,
 }
 
@@ -164,9 +167,11 @@ impl From<CreateResourceRequest> for ResourceChange {
             files,
             before,
             options,
+            replaces,
         } = request;
         let edit = parse(settings).map(|settings| Edit::Create(settings.unwrap_or_default()));
         Self {
+            replaces,
             kind,
             name,
             edit,
@@ -196,6 +201,7 @@ impl From<UpdateResourceRequest> for ResourceChange {
             },
         });
         Self {
+            replaces: String::new(),
             kind,
             name,
             edit,
@@ -218,6 +224,7 @@ impl From<DeleteResourceRequest> for ResourceChange {
         let files = Vec::new();
         let before = String::new();
         Self {
+            replaces: String::new(),
             kind,
             name,
             edit,
@@ -243,8 +250,12 @@ impl PolicyCall<'_> {
             before: Some(request.before).filter(|name| !name.is_empty()),
             files: named_files(request.files),
         });
+        let replaced = Some(canonical(table, request.replaces)).filter(|name| !name.is_empty());
+        let replaced = replaced.as_deref();
         let plan = |present| async move {
-            let edited = self.edited(edit, given.expected_version, present).await?;
+            let edited = self
+                .edited(edit, replaced, given.expected_version, present)
+                .await?;
             Ok((edited, ()))
         };
         Ok(self.apply_plan(given, Origin::Edit, plan).await?.0)
@@ -284,28 +295,26 @@ impl PolicyCall<'_> {
         }
     }
 
-    /// The policy that results from an edit of the `present` version.
+    /// The policy that results from an edit of the `present` version, and from deleting the
+    /// `replaced` entry of the same table.
     async fn edited(
         &self,
         edit: &Arc<EntryEdit>,
+        replaced: Option<&str>,
         expected: Option<u64>,
         (version, present): (u64, Arc<Policy>),
     ) -> Result<Edited, DocumentError> {
         let EntryEdit { table, name, .. } = &**edit;
         if let Some(expected) = expected.filter(|expected| *expected != version) {
-            let why = match kept(self.node, expected) {
-                Ok(earlier) if table.is_unchanged(name, &earlier, &present) => None,
-                Ok(_) => Some(format!(
-                    "the {} {name:?} has changed since version {expected}",
-                    table.noun()
-                )),
-                Err(unknown) => Some(unknown.to_string()),
-            };
-            if let Some(why) = why {
-                return Err(AdminError::Superseded(format!(
-                    "{why}; the policy is at version {version}"
-                ))
-                .into());
+            let subject = format!("the {} {name:?}", table.noun());
+            let differ = |one: &Policy, other: &Policy| !table.is_unchanged(name, one, other);
+            match kept(self.node, expected) {
+                Ok(earlier) if !differ(&earlier, &present) => {}
+                Ok(_) => return Err(conflict(self.node, &subject, expected, differ).into()),
+                Err(unknown) => {
+                    let why = format!("{unknown}; the policy is at version {version}");
+                    return Err(AdminError::Superseded(why).into());
+                }
             }
         }
         let is_new_user = *table == PolicyTable::Users && matches!(edit.edit, Edit::Create(_));
@@ -318,8 +327,10 @@ impl PolicyCall<'_> {
             let what = format!("the user {name:?} exists already, and was added by `ctl user add`");
             return Err(AdminError::AlreadyExists(what).into());
         }
+        let deletion = replaced.map(|name| entry(*table, name, Edit::Delete));
         let edit = Arc::clone(edit);
-        let edited = blocking(move || edit.apply(&present, calendar())).await?;
+        let edited =
+            blocking(move || edit.apply_with(deletion.as_slice(), &present, calendar())).await?;
         edited.map_err(|error| match error {
             EditError::NotFound(..) => AdminError::NotFound(error.to_string()).into(),
             EditError::Exists(..) => AdminError::AlreadyExists(error.to_string()).into(),

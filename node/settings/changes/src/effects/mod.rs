@@ -4,6 +4,7 @@ mod networks;
 mod people;
 mod tunnels;
 
+pub(crate) use people::Grant;
 pub(crate) use tunnels::SaLoss;
 pub use tunnels::{MAX_LOSSES, describe, sort};
 
@@ -54,6 +55,23 @@ impl Effects {
             tunnels::count_stranded(&mut review.changes, before, &review.after, &self.sas);
         review.warnings.extend(stranded);
     }
+}
+
+/// Says who would reach less if a change also removed an access rule; `None` if nobody would.
+pub(crate) fn loss_without(
+    state: &impl ReadState,
+    (before, after): (&Arc<Policy>, &Policy),
+    rule: &str,
+    now: UnixMillis,
+) -> Option<String> {
+    let mut narrow = after.clone();
+    let others = after.access.rules.iter().filter(|own| own.name != rule);
+    narrow.access.rules = Vec::from_iter(others.cloned()).into();
+    let narrow = Arc::new(narrow);
+    let sas = tunnels::candidates(state, before, &narrow);
+    let mut all = people::effects(state, (before, &narrow), &sas, now).into_iter();
+    let loss = all.find(|effect| effect.kind() == PolicyEffectKind::AccessLost)?;
+    Some(loss.text)
 }
 
 /// The effect on some people or networks, unless there are none. `sentence` gets their list.

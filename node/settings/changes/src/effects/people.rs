@@ -4,7 +4,7 @@
 use super::effect;
 use crate::{ReadState, read::PIECE};
 use evergate_ike::{
-    policy::{AudiencePart, Connection, Policy, Principal, Source, User},
+    policy::{AccessRule, AudiencePart, Connection, Policy, Principal, Source, User},
     record::{AnyPhase, Record},
 };
 use evergate_model::{UnixMillis, selector::TrafficSelector};
@@ -24,15 +24,26 @@ struct Person {
 }
 
 /// Addresses and ports that a person can exchange packets with.
-struct Grant<'a> {
+pub(crate) struct Grant<'a> {
     /// Whether the other side opens the connections.
     is_inbound: bool,
     selector: TrafficSelector,
     except: &'a [IpNet],
 }
 
-impl Grant<'_> {
-    fn covers(&self, other: &Self) -> bool {
+impl<'a> Grant<'a> {
+    /// All that a rule allows.
+    pub(crate) fn of(rule: &'a AccessRule) -> impl Iterator<Item = Self> {
+        let to = rule.to.iter().map(|selector| (false, selector));
+        let from = rule.from.iter().map(|selector| (true, selector));
+        to.chain(from).map(|(is_inbound, &selector)| Self {
+            is_inbound,
+            selector,
+            except: &rule.except,
+        })
+    }
+
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         let is_harmless = |net: &IpNet| {
             let touched = TrafficSelector::network(*net).intersect(&other.selector);
             touched.is_none() || other.except.iter().any(|theirs| theirs.contains(net))

@@ -9,6 +9,8 @@ mod networks;
 mod rules;
 
 pub use addresses::Servers;
+pub use rules::EVERYBODY;
+pub(crate) use rules::shadowed;
 
 use evergate_config::{Config, PolicyTable, Problem, edit::FieldError};
 use evergate_ike::policy::Policy;

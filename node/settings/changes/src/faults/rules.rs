@@ -1,21 +1,49 @@
-//! Access rules that can match no packet.
+//! Access rules that decide nothing: they can match no packet, or the rule `everybody` allows all
+//! that they do.
 
 use super::Fault;
+use crate::effects::Grant;
 use evergate_config::PolicyTable;
-use evergate_ike::policy::{AccessRule, Policy};
+use evergate_ike::policy::{AccessRule, AudiencePart, Policy};
 use evergate_model::selector::TrafficSelector;
 use ipnet::IpNet;
+use std::collections::HashSet;
+
+/// The name of the rule that the portal begins with, so that nobody is locked out.
+pub const EVERYBODY: &str = "everybody";
 
 pub(super) fn added<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<Item = Fault> {
-    let is_new = move |rule: &&AccessRule| {
-        let mut former = before.access.rules.iter();
-        !former.any(|old| old.name == rule.name && is_void(old))
-    };
-    let void = after.access.rules.iter().filter(|rule| is_void(rule));
-    void.filter(is_new).map(|AccessRule { name, .. }| {
+    let void = newly(before, after, |_, rule| is_void(rule)).map(|AccessRule { name, .. }| {
         let text = format!("rule {name:?} allows nothing: except covers all of to and from");
         Fault::new(PolicyTable::Access, name, &["except"], text)
+    });
+    void.chain(shadowed(before, after))
+}
+
+/// The rules that [`EVERYBODY`] shadows, unless it did so before.
+pub(crate) fn shadowed<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<Item = Fault> {
+    newly(before, after, is_shadowed).map(|AccessRule { name, .. }| {
+        let text = format!(
+            "rule {name:?} restricts nobody, because the rule {EVERYBODY:?} allows all of it: \
+             narrow or remove that rule in the same change, as `ctl set access {name} --create \
+             --replace {EVERYBODY}` does"
+        );
+        Fault::new(PolicyTable::Access, name, &["to"], text)
     })
+}
+
+/// The rules that have a fault in the later version only.
+fn newly<'a>(
+    before: &'a Policy,
+    after: &'a Policy,
+    has_fault: fn(&Policy, &AccessRule) -> bool,
+) -> impl Iterator<Item = &'a AccessRule> {
+    let faulty = |policy: &'a Policy| {
+        let rules = policy.access.rules.iter();
+        rules.filter(move |rule| has_fault(policy, rule))
+    };
+    let known = HashSet::<&str>::from_iter(faulty(before).map(|r| &r.name[..]));
+    faulty(after).filter(move |rule| !known.contains(&rule.name[..]))
 }
 
 fn is_void(rule: &AccessRule) -> bool {
@@ -23,4 +51,22 @@ fn is_void(rule: &AccessRule) -> bool {
     let named = rule.to.iter().chain(&rule.from);
     let mut networks = named.flat_map(TrafficSelector::networks);
     networks.all(|net| except.iter().any(|left_out| left_out.contains(&net)))
+}
+
+fn is_shadowed(policy: &Policy, rule: &AccessRule) -> bool {
+    let mut for_all = policy.access.rules.naming(&AudiencePart::Everybody);
+    let Some(wide) = for_all.find(|wide| wide.name == EVERYBODY) else {
+        return false;
+    };
+    let (theirs, ours) = (&wide.audience.sources, &rule.audience.sources);
+    let has_its_people =
+        theirs.is_empty() || (!ours.is_empty() && ours.iter().all(|own| theirs.contains(own)));
+    let lasts = wide
+        .expires
+        .is_none_or(|end| rule.expires.is_some_and(|own| own <= end));
+    rule.name != EVERYBODY
+        && has_its_people
+        && lasts
+        && (wide.before_sign_in || !rule.before_sign_in)
+        && Grant::of(rule).all(|own| Grant::of(wide).any(|other| other.covers(&own)))
 }

@@ -62,6 +62,8 @@ pub(super) struct Entry {
     pub(super) kind: &'static str,
     pub(super) name: String,
     pub(super) is_new: bool,
+    /// The entry that a new one takes the place of; empty for none.
+    pub(super) replaces: String,
     /// The dotted keys to change. Those that `settings` lacks return to their defaults.
     pub(super) keys: Vec<String>,
     pub(super) settings: Table,
@@ -100,9 +102,9 @@ impl Entry {
         let create = self.is_new.then(|| "--create".to_owned());
         let assignments = self.keys.iter().filter_map(assignment);
         let words = name.into_iter().chain(create).chain(assignments);
-        words.fold(Command::new("set").word(self.kind), |all, word| {
-            all.word(&word)
-        })
+        let command = Command::new("set").word(self.kind);
+        let command = words.fold(command, |all, word| all.word(&word));
+        command.option("--replace", &self.replaces)
     }
 
     pub(super) async fn call(
@@ -126,6 +128,7 @@ impl Entry {
                 files,
                 before,
                 options,
+                replaces: self.replaces.clone(),
             };
             return one(visit.api().create_resource(request)).await;
         }

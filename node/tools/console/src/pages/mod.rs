@@ -11,6 +11,7 @@ mod cluster;
 mod command;
 mod configuration;
 mod confirmation;
+mod conflicts;
 mod connections;
 mod entry;
 mod failure;

@@ -1,11 +1,13 @@
 //! The review of a change: a dry run whose diff and losses the person sees before the change.
 //!
 //! The console keeps nothing between the two requests. The review's form has a tag of the input and
-//! of its diff, and the change is applied only if a second dry run gives the same tag.
+//! of its diff, and the change is applied only if a second dry run gives the same tag. The tag also
+//! covers what others have done to the same entries, so nobody overwrites a change unseen.
 
 use super::{
-    Page,
+    Failure, Page,
     command::Command,
+    conflicts::Conflicts,
     fields::Fields,
     show,
     visit::{Visit, done},
@@ -20,12 +22,15 @@ use tonic::Status;
 const TRIAL_SECONDS: u32 = 300;
 
 /// The fields that the review itself adds to a form.
-const OWN_FIELDS: [&str; 3] = ["reviewed", "apply", "trial"];
+const OWN_FIELDS: [&str; 4] = ["opened", "reviewed", "apply", "trial"];
 
 /// A change that awaits the person's consent.
 pub(super) struct Review {
     pub(super) effect: ApplyConfigResponse,
     pub(super) tag: String,
+    pub(super) conflicts: Conflicts,
+    /// Whether the person has asked for a trial.
+    pub(super) is_trial: bool,
     /// Whether the person has consented to a review that differs from this one.
     pub(super) has_changed: bool,
     /// Whether the present version is on trial. The change confirms it, or joins its trial.
@@ -48,7 +53,7 @@ impl Review {
 }
 
 pub(super) enum Step {
-    Review(Review),
+    Review(Box<Review>),
     /// The person has consented: make the call with these options.
     Apply(ChangeOptions),
 }
@@ -66,7 +71,12 @@ pub(super) fn dry_run() -> ChangeOptions {
 }
 
 /// Decides what follows a dry run that has given `effect`.
-pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) -> Step {
+pub(super) async fn next(
+    visit: &Visit,
+    form: &Fields,
+    effect: ApplyConfigResponse,
+) -> Result<Step, Failure> {
+    let conflicts = Conflicts::of(visit, &effect).await?;
     // The review's page may have the same fields in another order, and further empty ones.
     let input = form
         .pairs()
@@ -82,23 +92,31 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
     let facts = [effect.loss_count > 0, follows_trial].map(u8::from);
     let warnings = effect.warnings.concat().into_bytes();
     let kinds = effect.effects.iter().flat_map(|e| e.kind.to_be_bytes());
-    let diff = Vec::from_iter(diff.chain([facts.into(), warnings, kinds.collect()]));
+    let rest = [
+        facts.into(),
+        warnings,
+        kinds.collect(),
+        conflicts.fingerprint(),
+    ];
+    let diff = Vec::from_iter(diff.chain(rest));
     let tag = visit.tag(input.chain(diff.iter().map(Vec::as_slice)));
     if !form.has("apply") || form.get("reviewed") != tag {
-        return Step::Review(Review {
+        return Ok(Step::Review(Box::new(Review {
             effect,
             tag,
+            conflicts,
+            is_trial: form.has("trial"),
             has_changed: form.has("apply"),
             follows_trial,
             command: Command::default(),
-        });
+        })));
     }
-    Step::Apply(ChangeOptions {
+    Ok(Step::Apply(ChangeOptions {
         dry_run: false,
         confirm_within_seconds: if form.has("trial") { TRIAL_SECONDS } else { 0 },
         expected_version: Some(effect.version),
         ..dry_run()
-    })
+    }))
 }
 
 /// Leads to the page at `path` after a change.
@@ -132,10 +150,10 @@ impl Change<'_> {
     where
         F: Future<Output = Result<ApplyConfigResponse, Status>>,
     {
-        match next(self.visit, self.form, call(dry_run()).await?) {
+        match next(self.visit, self.form, call(dry_run()).await?).await? {
             Step::Apply(options) => applied(after, &call(options).await?),
             Step::Review(review) => {
-                self.review = Some(Review { command, ..review });
+                self.review = Some(Review { command, ..*review });
                 self.visit.render(&self)
             }
         }

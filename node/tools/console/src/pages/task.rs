@@ -65,10 +65,10 @@ impl<'a> Task<'a> {
         }
         let done = match call(review::dry_run()).await {
             Err(status) => Err(status),
-            Ok(trial) => match review::next(visit, self.form, trial.effect()) {
+            Ok(trial) => match review::next(visit, self.form, trial.effect()).await? {
                 Step::Apply(options) => call(options).await,
                 Step::Review(review) => {
-                    self.review = Some(Review { command, ..review });
+                    self.review = Some(Review { command, ..*review });
                     return Ok(None);
                 }
             },

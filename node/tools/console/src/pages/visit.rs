@@ -72,6 +72,9 @@ pub(super) struct Visit {
     key: SessionKey,
     pub(super) caller: GetCallerResponse,
     pub(super) status: GetStatusResponse,
+    /// The version of the policy that the page is made from, or that a submitted form was made
+    /// from.
+    pub(super) opened: u64,
     pub(super) host: String,
     pub(super) path: String,
     /// The path of the navigation's entry that the page belongs to.
@@ -94,6 +97,7 @@ impl FromRequestParts<Console> for Visit {
             api,
             key: SessionKey::new(&token),
             caller,
+            opened: status.policy_version,
             status,
             host: host_of(parts).unwrap_or_default().to_owned(),
             path: parts.uri.path().to_owned(),
@@ -173,12 +177,13 @@ impl FromRequest<Console> for Submitted {
 
     async fn from_request(request: Request, console: &Console) -> Result<Self, Failure> {
         let (mut head, body) = request.into_parts();
-        let visit = Visit::from_request_parts(&mut head, console).await?;
+        let mut visit = Visit::from_request_parts(&mut head, console).await?;
         let form = Fields::submitted(Request::from_parts(head, body), MAX_FORM).await?;
         let stale = "The form is not from this session. Open its page again; nothing was changed.";
         if !visit.key.has_made(&form) {
             return Err(Failure::forbidden(stale));
         }
+        visit.opened = form.number("opened")?.unwrap_or(visit.opened);
         Ok(Self(visit, form))
     }
 }

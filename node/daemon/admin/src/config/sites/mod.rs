@@ -7,7 +7,7 @@ mod tests;
 
 pub(crate) use existing::{describe, uncarried};
 
-use super::{DocumentError, PolicyCall};
+use super::{DocumentError, PolicyCall, conflict};
 use evergate_api::{AdminError, blocking};
 use evergate_changes::Origin;
 use evergate_config::{
@@ -75,9 +75,7 @@ impl PolicyCall<'_> {
         let plan = &Arc::new(plan);
         let if_expected = |(version, present): (u64, Arc<Policy>)| async move {
             if let Some(expected) = given.expected_version.filter(|other| *other != version) {
-                return Err(DocumentError::Other(AdminError::Superseded(format!(
-                    "the policy has changed since version {expected}, and is at version {version}"
-                ))));
+                return Err(conflict(self.node, "the policy", expected, |_, _| true).into());
             }
             let plan = Arc::clone(plan);
             blocking(move || plan(&present)).await?

@@ -193,15 +193,16 @@ impl<'a> ResourceForm<'a> {
             kind: self.kind.key,
             name: self.name.clone(),
             is_new: self.version.is_none(),
+            replaces: String::new(),
             keys: self.editor.keys.clone(),
             settings: self.editor.settings.clone(),
             files: self.editor.files.clone(),
         };
         let status = match change.call(self.visit, review::dry_run()).await {
             Err(status) => status,
-            Ok(effect) => match review::next(self.visit, form, effect) {
+            Ok(effect) => match review::next(self.visit, form, effect).await? {
                 Step::Review(review) => {
-                    self.review = Some(review);
+                    self.review = Some(*review);
                     return self.show();
                 }
                 Step::Apply(options) => match change.call(self.visit, options).await {

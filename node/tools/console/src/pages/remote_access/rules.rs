@@ -28,6 +28,9 @@ const RULES: (&str, &str) = ("/rules", "Rules");
 /// The table of the policy.
 const KIND: &str = "access";
 
+/// The rule that the portal begins with. It shadows narrower ones.
+const EVERYBODY: &str = "everybody";
+
 /// The fields of the form that are keys of a rule.
 const FIELDS: [&str; 6] = ["name", "users", "groups", "to", "expires", "sources"];
 
@@ -147,6 +150,7 @@ fn selectors(form: &Fields) -> Result<Vec<String>, String> {
                     "the ports of {to} must be numbers up to 65535, or ranges"
                 ));
             }
+            ("icmp", [_, ..]) => return Err(format!("a ping has no ports: remove those of {to}")),
             ("icmp", []) if to.contains(':') => all.push(format!("{to}[icmpv6]")),
             (_, []) => all.push(format!("{to}[{protocol}]")),
             (_, ports) => all.extend(ports.iter().map(|port| format!("{to}[{protocol}/{port}]"))),
@@ -162,6 +166,8 @@ struct RuleForm<'a> {
     task: Task<'a>,
     state: RemoteAccess,
     rows: Vec<[&'a str; 3]>,
+    /// Whether the new rule can take the place of [`EVERYBODY`].
+    may_replace: bool,
 }
 
 fn is_new(visit: &Visit) -> bool {
@@ -178,6 +184,7 @@ fn task<'a>(visit: &Visit, form: &'a Fields) -> Task<'a> {
 async fn show_form<'a>(visit: &'a Visit, task: Task<'a>, mut rows: Vec<[&'a str; 3]>) -> Page {
     rows.extend([[""; 3]; EMPTY_ROWS]);
     let state = super::state(visit).await?;
+    let may_replace = is_new(visit) && entry::read(visit, KIND, EVERYBODY).await.is_ok();
     let status = task.problems.status();
     visit.render_as(
         status,
@@ -186,6 +193,7 @@ async fn show_form<'a>(visit: &'a Visit, task: Task<'a>, mut rows: Vec<[&'a str;
             task,
             state,
             rows,
+            may_replace,
         },
     )
 }
@@ -207,6 +215,9 @@ async fn submit(Submitted(visit, form): Submitted) -> Page {
     visit.needs(Role::Administrator)?;
     let mut task = task(&visit, &form);
     let mut rule = Entry::of(KIND, &form, is_new(&visit));
+    if form.has("replace") {
+        EVERYBODY.clone_into(&mut rule.replaces);
+    }
     // A group from a provider may have a comma in its name.
     let chosen = form.all("groups").map(str::to_owned);
     rule.set(
