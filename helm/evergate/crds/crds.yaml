@@ -96,7 +96,7 @@ spec:
                       minItems: 1
                       type: array
                     hwOffload:
-                      description: "Offload encryption and decryption to the NIC that has our outer address. `\"auto\"`: if supported. `\"crypto\"` (or `\"yes\"`): required, or the Child SA fails (`plane-refused`). Needs `xfrm`; `\"auto\"` has no effect in user space. See operations. Default: \"no\"."
+                      description: "Offload encryption and decryption to the NIC that has our outer address. `\"auto\"`: if supported. `\"crypto\"` (or `\"yes\"`): required, or the Child SA fails (`plane-refused`). Needs `xfrm`; `\"auto\"` has no effect in user space. See data planes. Default: \"no\"."
                       enum:
                       - "no"
                       - auto
@@ -400,7 +400,7 @@ spec:
                 description: "Announce and use RFC 6311: synchronisation of Message IDs and of ESP replay counters after a failover at either end. Default: true."
                 type: boolean
               mobike:
-                description: "Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see operations. `remote_addrs` and `local_addrs` restrict the new addresses. Default: true."
+                description: "Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see data planes. `remote_addrs` and `local_addrs` restrict the new addresses. Default: true."
                 type: boolean
               overBytes:
                 description: "Delete the IKE SA once traffic exceeds the rekey or reauthentication limit by this much; it always gets 10 s to be replaced. If the peer rejects a rekey, we reauthenticate immediately. If the peer initiated the connection, it is asked to reauthenticate, and the IKE SA stays up if it only rejects rekeys. Default: a tenth of the larger of `rekey_bytes` and `reauth_bytes`."
