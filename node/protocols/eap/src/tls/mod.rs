@@ -14,7 +14,8 @@ use crate::{EapError, EapType, MSK_LEN};
 use evergate_model::Secret;
 use fragments::{ACKNOWLEDGEMENT, Incoming, Outgoing};
 use rustls::{
-    ClientConfig, ClientConnection, Connection, ProtocolVersion, ServerConfig, ServerConnection,
+    ClientConfig, ClientConnection, Connection, NamedGroup, ProtocolVersion, ServerConfig,
+    ServerConnection,
     client::Resumption,
     crypto::aws_lc_rs::{default_provider, sign::any_supported_type},
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName},
@@ -98,7 +99,16 @@ impl TlsSession {
         settings: &TlsSettings,
         versions: &[&'static rustls::SupportedProtocolVersion],
     ) -> Result<Self, EapError> {
-        let provider = Arc::new(default_provider());
+        let mut provider = default_provider();
+        // The IKE SA keeps the secrets, and TLS only authenticates. An ML-KEM share would cost two
+        // more round trips for nothing, so it is used only if the other end wants it.
+        let groups = &mut provider.kx_groups;
+        groups.sort_by_key(|group| match group.name() {
+            NamedGroup::X25519 => 0,
+            NamedGroup::secp256r1 | NamedGroup::secp384r1 => 1,
+            _ => 2,
+        });
+        let provider = Arc::new(provider);
         let key = PrivatePkcs8KeyDer::from(settings.key.expose());
         let key = any_supported_type(&key.into()).map_err(failed)?;
         let chain = settings.chain.iter().cloned().map(CertificateDer::from);

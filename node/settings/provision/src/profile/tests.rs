@@ -16,7 +16,8 @@ fn certificate(names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> C
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     (params.not_before, params.not_after) = (date_time_ymd(2025, 6, 1), date_time_ymd(2026, 6, 1));
     change(&mut params);
-    let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let signed = params.self_signed(&key).unwrap();
     Certificate::parse(signed.der()).unwrap()
 }
 

@@ -3,7 +3,7 @@
 use super::{ServerError, certificate::unusable};
 use evergate_files::{Readers, write_anew};
 use nix::sys::utsname::uname;
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::{net::IpAddr, path::Path};
 use time::{Duration, OffsetDateTime};
 
@@ -13,7 +13,7 @@ const LIFETIME: Duration = Duration::days(800);
 /// Writes a new key, and a certificate for this host and `address`. Each file is replaced
 /// atomically. If only the key is written, the pair does not match, and is made again.
 pub(super) fn write(cert: &Path, key: &Path, address: IpAddr) -> Result<(), ServerError> {
-    let pair = KeyPair::generate().map_err(|e| unusable(key, e))?;
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|e| unusable(key, e))?;
     let signed = parameters(address).and_then(|parameters| parameters.self_signed(&pair));
     let signed = signed.map_err(|e| unusable(cert, e))?;
     for (path, text, readers) in [
