@@ -418,13 +418,13 @@ fn a_planned_move_loses_nothing_while_the_network_follows_late() -> Result<()> {
 
     // The router's ICMP errors go to a member that did not send the packets.
     ecmp.route(&[third])?;
-    ecmp.narrow_path(1200)?;
+    ecmp.narrow_path(1380)?;
     until(secs(30), "the sender learns the path MTU", || {
         let lab = &ecmp.trio.lab;
-        let large = ["ping", "-c1", "-W0.2", "-Mdo", "-s1250", &branch];
+        let large = ["ping", "-c1", "-W0.2", "-Mdo", "-s1360", &branch];
         ensure!(lab.exec("host", &large).is_err(), "the packet has passed");
         let route = lab.exec("host", &["ip", "route", "get", &branch])?;
-        Ok(route.contains("mtu 11"))
+        Ok(route.contains("mtu 13"))
     })?;
     ensure!(ecmp.trio.active(G)? == successor, "the gateway has moved");
     relays_through_the_leader(&mut ecmp, &branch)?;

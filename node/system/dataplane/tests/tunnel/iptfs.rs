@@ -153,15 +153,15 @@ fn without_fragmentation_the_sender_is_told() {
     privileged(|| {
         let pair = Pair::new();
         let whole = IptfsSettings {
-            packet_size: 1000,
+            packet_size: 1380,
             fragmentation: false,
             ..IptfsSettings::default()
         };
         connect(&pair, Case::PLAIN, 0x1000, whole);
         let (from, to) = sockets(&pair);
         discover(&from, true);
-        // 1000, less the outer IP header, ESP, the AGGFRAG header, and the inner IP and UDP header.
-        let most = 1000 - 20 - 34 - 4 - 28;
+        // 1380, less the outer IP header, ESP, the AGGFRAG header, and the inner IP and UDP header.
+        let most = 1380 - 20 - 34 - 4 - 28;
         assert!(send_until_refused(&from, &to, most + 1) > 0);
         arrives(&from, &to, most).unwrap();
     });

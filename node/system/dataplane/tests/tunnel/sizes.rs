@@ -10,8 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// 1300, less IP, UDP, ESP header, IV and ICV, rounded down for padding and trailer.
-const INNER_V4: usize = 1238;
+/// 1380, less IP, UDP, ESP header, IV and ICV, rounded down for padding and trailer.
+const INNER_V4: usize = 1318;
 
 /// Sets DF on everything that an IPv4 socket sends, or on nothing.
 #[allow(unsafe_code)]
@@ -37,7 +37,8 @@ pub(crate) fn discover(socket: &UdpSocket, on: bool) {
 }
 
 /// Sends until the kernel rejects the size, and returns the number of accepted sends. The wait for
-/// the ICMP error grows each time, so that a slow machine does not inflate the count.
+/// the ICMP error grows each time, so that a slow machine does not inflate the count. Some
+/// kernels learn no path MTU below 1280, so the tunnel must carry that much.
 pub(crate) fn send_until_refused(from: &UdpSocket, to: &UdpSocket, len: usize) -> usize {
     let end = Instant::now() + PATIENCE;
     let mut pause = Duration::from_millis(20);
@@ -72,7 +73,7 @@ pub(crate) fn arrives(from: &UdpSocket, to: &UdpSocket, len: usize) -> io::Resul
 #[test]
 fn the_sender_learns_the_path_mtu_from_us() {
     privileged(|| {
-        let pair = Pair::routed(1300);
+        let pair = Pair::routed(1380);
         pair.connect(0x1000, Case::IN_UDP);
         let from = pair.a.host.udp("10.1.0.1:0");
         let to = pair.b.host.udp("10.2.0.1:0");
@@ -81,7 +82,7 @@ fn the_sender_learns_the_path_mtu_from_us() {
         let sent = send_until_refused(&from, &to, 1340);
         assert!((2..10).contains(&sent), "{sent}");
         let stats = pair.a.stats(0x1000);
-        assert_eq!(stats.path_mtu, Some(1300));
+        assert_eq!(stats.path_mtu, Some(1380));
         assert!(
             stats.drops.get(DropReason::TooBig) >= 2,
             "{:?}",

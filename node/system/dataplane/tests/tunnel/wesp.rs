@@ -116,14 +116,14 @@ fn the_wrapper_counts_against_the_path_mtu() {
             (Case::IN_UDP, 28 + 8),
             (plain_v6, 40 + 8),
         ] {
-            let pair = Pair::routed(1300);
+            let pair = Pair::routed(1380);
             connect(&pair, 0x1000, gmac(case), [true; 2]);
             let from = pair.a.host.udp("10.1.0.1:0");
             let to = pair.b.host.udp("10.2.0.1:0");
             discover(&from, true);
             send_until_refused(&from, &to, 1340);
             from.connect(to.local_addr().unwrap()).unwrap();
-            let most = 1300 - outer - 34 - 28;
+            let most = 1380 - outer - 34 - 28;
             arrives(&from, &to, most).unwrap();
             let refused = arrives(&from, &to, most + 1).unwrap_err();
             assert_eq!(refused.raw_os_error(), Some(libc::EMSGSIZE), "{case:?}");
