@@ -202,6 +202,10 @@ impl Peer {
             out.push_str("pools = ['pool']\n");
         }
         self.child(out, &format!("c{n}"), "10.10.2.0/24", &self.network(0), 0);
+        if self.greedy {
+            // The overlap with the pool is the point.
+            let _ = writeln!(out, "priority = {}", n + 1);
+        }
         let _ = writeln!(
             out,
             "[secrets.s{n}]\nids = ['gw', 'peer{n}']\nsecret = 'secret of {n}'"
