@@ -106,6 +106,17 @@ fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
     let hook = "set connection c1 children.c1.updown=/bin/true";
     is_refused(ctl(&duo, hook), "this member runs no hook")?;
     ensure!(ctl(&duo, "config history")? == history);
+    let wiki = "set access wiki --create groups=staff to=10.10.2.200";
+    is_refused(
+        ctl(&duo, &format!("{wiki} --replace wiki")),
+        "another entry",
+    )?;
+    let read = duo.member.status()?["policy_version"].to_string();
+    ctl(&duo, "set access everybody to=10.10.2.192/26")?;
+    let replacing = format!("{wiki} --replace everybody");
+    let stale = format!("{replacing} --expected-version {}", read.trim_matches('"'));
+    is_refused(ctl(&duo, &stale), "\"everybody\" has changed since")?;
+    ctl(&duo, &replacing)?;
     duo.keeps(&before)?;
     duo.finish().map(drop)
 }

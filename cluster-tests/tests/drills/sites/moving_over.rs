@@ -207,7 +207,13 @@ fn from_member(host: &str, imported: &Path, client: &Client) -> Result<Outcome> 
         let key = member.dir().join("key");
         run(&[&binary()?, "keygen", "--out", text(&key)?])?;
         member.start_again(&[])?;
-        member.ctl(&["config", "apply", text(&imported.join(POLICY_FILE))?])?;
+        // An imported `updown` is the first hook of this member.
+        member.ctl(&[
+            "config",
+            "apply",
+            "--force",
+            text(&imported.join(POLICY_FILE))?,
+        ])?;
         client.connect(lab, true)
     })
 }

@@ -197,7 +197,7 @@ impl Privileges {
         match &self.hooks {
             HookLauncher::Refused(why) => Some(why),
             _ => (self.had_hooks.as_ref()?.get() == Some(&false)).then_some(
-                "the policy had no hook when this member started: restart the member, or set hooks = \"confined\" in [member]",
+                "the policy had no hook when this member started: restart the members once the hook is in the policy, or set hooks = \"confined\" in [member]",
             ),
         }
     }

@@ -278,7 +278,7 @@ fn a_rule_that_everybody_shadows_is_refused_with_the_cost_of_the_remedy() {
         format!("{people}{}", wiki("")),
         wide("except = ['10.1.0.0/24']") + &wiki(""),
         wide("expires = '2040-01-01'") + &wiki(""),
-        wide("sources = ['local']") + &wiki("sources = ['certificate']"),
+        wide("sources = ['local']") + &wiki("sources = ['radius:corp']"),
         wide("") + &wiki("from = ['10.1.0.5']"),
         wide("") + &wiki("before_sign_in = true"),
         both.replace("10.1.0.5", "10.1.200.5"),

@@ -242,8 +242,6 @@ impl Administrator<'_> {
             ("Ports 1", port),
         ])?;
         self.browser.select("Traffic 1", "TCP")?;
-        self.browser.click("Review")?;
-        self.browser.wait_for("main", "restricts nobody, because")?;
         self.browser.tick("Replace the rule everybody")?;
         self.browser.click("Review")?;
         self.apply("rule-form")?;

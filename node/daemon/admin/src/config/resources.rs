@@ -306,16 +306,21 @@ impl PolicyCall<'_> {
     ) -> Result<Edited, DocumentError> {
         let EntryEdit { table, name, .. } = &**edit;
         if let Some(expected) = expected.filter(|expected| *expected != version) {
-            let subject = format!("the {} {name:?}", table.noun());
-            let differ = |one: &Policy, other: &Policy| !table.is_unchanged(name, one, other);
-            match kept(self.node, expected) {
-                Ok(earlier) if !differ(&earlier, &present) => {}
-                Ok(_) => return Err(conflict(self.node, &subject, expected, differ).into()),
-                Err(unknown) => {
-                    let why = format!("{unknown}; the policy is at version {version}");
-                    return Err(AdminError::Superseded(why).into());
+            let earlier = kept(self.node, expected).map_err(|unknown| {
+                AdminError::Superseded(format!("{unknown}; the policy is at version {version}"))
+            })?;
+            for name in [&name[..]].into_iter().chain(replaced) {
+                let differ = |one: &Policy, other: &Policy| !table.is_unchanged(name, one, other);
+                if differ(&earlier, &present) {
+                    let subject = format!("the {} {name:?}", table.noun());
+                    return Err(conflict(self.node, &subject, expected, differ).into());
                 }
             }
+        }
+        if replaced == Some(name) {
+            return Err(
+                AdminError::field("replaces", "expected another entry than the new one").into(),
+            );
         }
         let is_new_user = *table == PolicyTable::Users && matches!(edit.edit, Edit::Create(_));
         if is_new_user

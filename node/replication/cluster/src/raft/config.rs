@@ -144,10 +144,11 @@ pub enum JoinError {
     /// The cluster was migrated from a member that lacked changes which this one has.
     #[error(
         "it has changes that the migrated cluster lacks, since that was migrated from a member \
-         that was behind. To keep them, stop the other members, replace the contents of their \
-         state_dir by those of its folder before-migration, run `evergate recover \
-         --the-others-are-gone` here, and start this member first. To give them up, run `evergate \
-         reset` and `evergate join` here"
+         that was behind. To keep them, stop all members. On the one that was migrated, and on any \
+         other whose state_dir has a folder before-migration, move state_dir aside and put that \
+         folder in its place; this gives up what was changed since the migration. Then compare the \
+         logs with `evergate recover`, and migrate the longest. To give this member's changes up \
+         instead, run `evergate reset` and `evergate join` here"
     )]
     AheadOfMigration,
     /// Another member runs a release before 0.2.0.

@@ -25,8 +25,8 @@ pub(crate) fn shadowed<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterat
     newly(before, after, is_shadowed).map(|AccessRule { name, .. }| {
         let text = format!(
             "rule {name:?} restricts nobody, because the rule {EVERYBODY:?} allows all of it: \
-             narrow or remove that rule in the same change, as `ctl set access {name} --create \
-             --replace {EVERYBODY}` does"
+             narrow or remove that rule in the same change, as `--replace {EVERYBODY}` does \
+             for a new rule"
         );
         Fault::new(PolicyTable::Access, name, &["to"], text)
     })
