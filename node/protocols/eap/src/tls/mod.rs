@@ -14,10 +14,13 @@ use crate::{EapError, EapType, MSK_LEN};
 use evergate_model::Secret;
 use fragments::{ACKNOWLEDGEMENT, Incoming, Outgoing};
 use rustls::{
-    ClientConfig, ClientConnection, Connection, NamedGroup, ProtocolVersion, ServerConfig,
-    ServerConnection,
+    ClientConfig, ClientConnection, Connection, ProtocolVersion, ServerConfig, ServerConnection,
     client::Resumption,
-    crypto::aws_lc_rs::{default_provider, sign::any_supported_type},
+    crypto::aws_lc_rs::{
+        default_provider,
+        kx_group::{SECP256R1, SECP384R1, X25519},
+        sign::any_supported_type,
+    },
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName},
     server::NoServerSessionStorage,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -100,14 +103,9 @@ impl TlsSession {
         versions: &[&'static rustls::SupportedProtocolVersion],
     ) -> Result<Self, EapError> {
         let mut provider = default_provider();
-        // The IKE SA keeps the secrets, and TLS only authenticates. An ML-KEM share would cost two
-        // more round trips for nothing, so it is used only if the other end wants it.
-        let groups = &mut provider.kx_groups;
-        groups.sort_by_key(|group| match group.name() {
-            NamedGroup::X25519 => 0,
-            NamedGroup::secp256r1 | NamedGroup::secp384r1 => 1,
-            _ => 2,
-        });
+        // The IKE SA keeps the secrets, and TLS only authenticates. rustls chooses ML-KEM whenever
+        // it can, which would only add round trips, and bytes that each member must write.
+        provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
         let provider = Arc::new(provider);
         let key = PrivatePkcs8KeyDer::from(settings.key.expose());
         let key = any_supported_type(&key.into()).map_err(failed)?;
