@@ -147,7 +147,7 @@ pub enum JoinError {
          that was behind. To keep them, stop all members. On the one that was migrated, and on any \
          other whose state_dir has a folder before-migration, move state_dir aside and put that \
          folder in its place; this gives up what was changed since the migration. Then compare the \
-         logs with `evergate recover`, and migrate the longest. To give this member's changes up \
+         logs with `evergate recover`, and migrate the newest. To give this member's changes up \
          instead, run `evergate reset` and `evergate join` here"
     )]
     AheadOfMigration,
