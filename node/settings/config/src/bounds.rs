@@ -12,6 +12,14 @@ evergate_catalog::limits! {
     /// Items of one list in TOML. No setting takes as many.
     const MAX_ITEMS: usize = 65_536;
 
+    /// Values in a TOML file, lists and inline tables included. A site has about ten, and parsing
+    /// takes some hundred bytes for each.
+    const MAX_VALUES: usize = 2_000_000;
+
+    /// Numbers among those values, which take the least text for that memory. Few sites have more
+    /// than two.
+    const MAX_NUMBERS: usize = 500_000;
+
     /// Tokens of a TOML file, such as keys, values, signs, blanks and ends of lines. A site has
     /// fewer than 200.
     const MAX_TOKENS: usize = 12_000_000;
@@ -42,15 +50,55 @@ struct Open {
     commas: Option<usize>,
 }
 
+/// The values in a text so far.
+#[derive(Default)]
+struct Values {
+    all: usize,
+    numbers: usize,
+    /// Whether the next token that is no blank begins a value.
+    is_due: bool,
+}
+
+impl Values {
+    /// Counts a token that begins with this byte. Returns the limit that is exceeded, and its unit.
+    fn count(
+        &mut self,
+        kind: TokenKind,
+        first: Option<&u8>,
+        is_in_list: bool,
+    ) -> Option<(usize, &'static str)> {
+        match kind {
+            TokenKind::Whitespace | TokenKind::Comment | TokenKind::Newline => {}
+            TokenKind::Equals => self.is_due = true,
+            TokenKind::Comma => self.is_due = is_in_list,
+            TokenKind::RightSquareBracket => self.is_due = false,
+            _ if self.is_due => {
+                self.all += 1;
+                self.numbers += usize::from(matches!(first, Some(b'0'..=b'9' | b'+' | b'-')));
+                self.is_due = kind == TokenKind::LeftSquareBracket;
+            }
+            _ => {}
+        }
+        let numbers = (self.numbers > MAX_NUMBERS).then_some((MAX_NUMBERS, "numbers"));
+        numbers.or((self.all > MAX_VALUES).then_some((MAX_VALUES, "values")))
+    }
+}
+
 /// Checks the limits. Wrong syntax is left to the parser.
 pub(crate) fn check(text: &str) -> Result<(), Excess> {
     let mut open: Vec<Open> = Vec::new();
     let mut nesting = 0;
+    let mut values = Values::default();
     for (count, token) in Source::new(text).lex().enumerate() {
         let refuse = |message| {
             let offset = token.span().start();
             Err(Excess { offset, message })
         };
+        let first = text.as_bytes().get(token.span().start());
+        let is_in_list = open.last().is_some_and(|own| own.commas.is_some());
+        if let Some((limit, unit)) = values.count(token.kind(), first, is_in_list) {
+            return refuse(format!("the text has more than {limit} {unit}"));
+        }
         match (token.kind(), open.last_mut()) {
             (TokenKind::Dot, _) => nesting += 1,
             (kind @ (TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket), _) => {
