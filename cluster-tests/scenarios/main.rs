@@ -4,6 +4,7 @@
 mod access;
 mod cuts;
 mod doctor;
+mod door;
 mod harness;
 mod leases;
 mod membership;

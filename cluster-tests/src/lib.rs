@@ -13,6 +13,7 @@
 //! traffic between protected hosts can only arrive through a tunnel.
 
 pub mod account;
+pub mod bad_changes;
 pub mod bgp;
 pub mod browser;
 pub mod calendar;

@@ -156,7 +156,7 @@ impl WithdrawalScenario {
         scenario.pki("gateway", &["--name", "vpn.example"])?;
         let file = scenario.path("policy.toml");
         fs::write(&file, policy(&scenario.directory, keyed))?;
-        scenario.ctl(&["config", "apply", &file])?;
+        scenario.ctl(&["config", "apply", "--force", &file])?;
         scenario.bystander = Some(scenario.peer(Login::Key, "bystander.keys", "sync")?);
         scenario.bystander()?.is_at_work()?;
         Ok(scenario)

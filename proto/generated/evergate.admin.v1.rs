@@ -215,7 +215,7 @@ impl ::prost::Name for Finding {
     }
 }
 /// A user who logs in by EAP.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
     /// The name, in lower case.
     #[prost(string, tag = "1")]
@@ -251,6 +251,9 @@ pub struct User {
     /// When the user last logged in with a device: milliseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "11")]
     pub last_login_ms: ::core::option::Option<u64>,
+    /// What AddUser or UpdateUser has done: the SAs that lose their access, and the other effects.
+    #[prost(message, optional, tag = "12")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
 }
 impl ::prost::Name for User {
     const NAME: &'static str = "User";
@@ -325,7 +328,7 @@ pub struct UpdateUserRequest {
     #[prost(message, optional, tag = "5")]
     pub addresses: ::core::option::Option<Replacement>,
     /// With `disabled` alone: disables a user of the policy by a new version of the policy. This lasts
-    /// only until the next document with users is applied.
+    /// until the operator's next document with that user is applied.
     #[prost(bool, tag = "6")]
     pub in_policy: bool,
     /// When the user expires: milliseconds since the Unix epoch, or 0 for never. This may also be set
@@ -1851,6 +1854,9 @@ pub struct GetStatusResponse {
     /// The age of the last backup in milliseconds; unset if none is on record.
     #[prost(uint64, optional, tag = "43")]
     pub backup_age_ms: ::core::option::Option<u64>,
+    /// The version of the replicated format that the cluster uses.
+    #[prost(uint32, tag = "44")]
+    pub format_version: u32,
 }
 impl ::prost::Name for GetStatusResponse {
     const NAME: &'static str = "GetStatusResponse";
@@ -2545,6 +2551,10 @@ pub struct ApplyConfigRequest {
     /// at most a day. A later change without this field counts as the confirmation.
     #[prost(uint32, tag = "8")]
     pub confirm_within_seconds: u32,
+    /// Set only by the Kubernetes controller: each entry of the document, with the object that defines
+    /// it. The document then replaces only the entries that the controller has listed before.
+    #[prost(message, repeated, tag = "9")]
+    pub managed: ::prost::alloc::vec::Vec<ManagedEntry>,
 }
 impl ::prost::Name for ApplyConfigRequest {
     const NAME: &'static str = "ApplyConfigRequest";
@@ -2554,6 +2564,32 @@ impl ::prost::Name for ApplyConfigRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/evergate.admin.v1.ApplyConfigRequest".into()
+    }
+}
+/// An entry of the policy that a Kubernetes object defines.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ManagedEntry {
+    /// The table, as in Resource.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the entry.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The kind and the name of the object, such as "VpnConnection branch".
+    #[prost(string, tag = "3")]
+    pub object: ::prost::alloc::string::String,
+    /// Whether the entry, if it is new, may end the tunnels of other entries by taking their peers.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
+}
+impl ::prost::Name for ManagedEntry {
+    const NAME: &'static str = "ManagedEntry";
+    const PACKAGE: &'static str = "evergate.admin.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "evergate.admin.v1.ManagedEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/evergate.admin.v1.ManagedEntry".into()
     }
 }
 /// A file that a document names.
@@ -5153,6 +5189,13 @@ pub struct Resource {
     /// The version of the policy that this was read from, for `expected_version`.
     #[prost(uint64, tag = "4")]
     pub version: u64,
+    /// The Kubernetes object that defines the entry, such as "VpnConnection branch"; empty if there is
+    /// none. Such an entry can only be disabled, and any other change fails with FAILED_PRECONDITION.
+    #[prost(string, tag = "5")]
+    pub managed_by: ::prost::alloc::string::String,
+    /// Whether the entry is disabled although its object does not say so.
+    #[prost(bool, tag = "6")]
+    pub held_down: bool,
 }
 impl ::prost::Name for Resource {
     const NAME: &'static str = "Resource";

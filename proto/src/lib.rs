@@ -33,6 +33,9 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");
 /// two of the largest policy documents.
 pub const MAX_RESPONSE: usize = 64 << 20;
 
+/// The name of the access rule that the portal begins with, so that nobody is locked out.
+pub const EVERYBODY: &str = "everybody";
+
 /// The name of the file beside the portal's socket that exists while the policy has a portal.
 /// `evergate-portal.path` starts the portal when it appears, and the portal ends when it goes.
 pub const PORTAL_MARKER: &str = "wanted";

@@ -4,9 +4,12 @@
 use super::{Result, millis, now, pass, secs};
 use anyhow::{bail, ensure};
 use evergate_admin::{Listeners, ReloadSignals};
+use evergate_ike::policy::Policy;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::admin_client::AdminClient;
 use evergate_simulation::directed::SimulatedHost;
+use evergate_state::{Command, State};
+use evergate_sync::Mutex;
 use futures::{FutureExt, TryStreamExt, future::LocalBoxFuture};
 use std::{
     fmt::Debug,
@@ -35,12 +38,24 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.expect("a runtime")
 });
 
+/// The versions of the policy that the next member to start commits, past the door.
+pub(super) static UNGUARDED: Mutex<Vec<Policy>> = Mutex::new(Vec::new());
+
 /// The generated client.
 pub(crate) type Client = AdminClient<InterceptedService<Channel, Caller>>;
 
 /// Starts the API with its background tasks, as `evergate run` does.
 pub(super) fn serve(member: Arc<RunningMember>) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
+        let unguarded = std::mem::take(&mut *UNGUARDED.lock());
+        for policy in unguarded {
+            let set = Command::SetPolicy {
+                expected: member.replica.read(State::policy_version),
+                policy: Arc::new(policy),
+                author: "an earlier release".to_owned(),
+            };
+            member.replica.propose(vec![set]).await?;
+        }
         let socket = member.state_dir.join(ADMIN_SOCKET);
         let console = member.state_dir.join(CONSOLE_SOCKET);
         // A simulated death closes no descriptor, so an earlier process would seem to listen.

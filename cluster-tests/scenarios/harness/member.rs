@@ -1,7 +1,12 @@
 //! One member: its process, its log and its API.
 
-use super::{Caller, Result, api::Client, now, secs, until};
+use super::{
+    Caller, Result,
+    api::{Client, UNGUARDED},
+    now, secs, until,
+};
 use anyhow::{Context, ensure};
+use evergate_ike::policy::Policy;
 use evergate_proto::admin::{
     self, DiagnoseRequest, Finding, GetStatusRequest, GetStatusResponse, IkeSa, ListMembersRequest,
     ListSasRequest, MemberStage, Severity,
@@ -42,6 +47,19 @@ impl Member {
     pub(crate) fn await_start(self) -> Result<()> {
         until(secs(60), "the member has started", || {
             ensure!(self.has_started(), "{} has not", self.name());
+            Ok(())
+        })
+    }
+
+    /// Restarts the member, and has it commit policies that no guard has seen, as an earlier
+    /// release would have.
+    pub(crate) fn store_unguarded(self, versions: Vec<Policy>) -> Result<()> {
+        let last = self.status()?.policy_version + versions.len() as u64;
+        self.stop()?;
+        *UNGUARDED.lock() = versions;
+        self.start()?;
+        until(secs(30), "the versions are stored", || {
+            ensure!(self.has_api() && self.status()?.policy_version == last);
             Ok(())
         })
     }

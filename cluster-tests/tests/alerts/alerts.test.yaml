@@ -323,5 +323,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: vpn}
             exp_annotations:
-              summary: "The policy from ConfigMaps and custom resources is refused."
+              summary: "A ConfigMap or a custom resource of the policy is refused."
               runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatepolicyinvalid

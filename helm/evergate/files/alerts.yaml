@@ -182,5 +182,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The policy from ConfigMaps and custom resources is refused."
+          summary: "A ConfigMap or a custom resource of the policy is refused."
           runbook_url: http://localhost:3000/troubleshoot/runbooks.html#evergatepolicyinvalid

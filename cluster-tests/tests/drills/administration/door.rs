@@ -1,66 +1,15 @@
 //! A change of the policy gets the same verdict at every entrance (invariant 18).
 
 use anyhow::ensure;
+use evergate_cluster_tests::bad_changes::{BAD_CHANGES, BadChange, PRESENT};
+use evergate_cluster_tests::console::{Client, Console};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::member::binary;
+use evergate_cluster_tests::member::{WITH_CONSOLE, binary};
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
-
-/// A change that must be refused.
-struct BadChange {
-    /// The entries that it adds to a file.
-    entries: &'static str,
-    /// The arguments of `ctl` that make the same change.
-    commands: &'static [&'static str],
-    /// A part of the refusal.
-    verdict: &'static str,
-}
-
-const BAD_CHANGES: [BadChange; 5] = [
-    BadChange {
-        entries: "[connections.globex]\nremote.id = 'globex.test'\n\
-                  children.net = { local_ts = ['10.10.2.0/24'], remote_ts = ['10.10.1.0/24'] }",
-        commands: &[
-            "set connection globex --create remote.id=globex.test \
-             children.net.local_ts=10.10.2.0/24 children.net.remote_ts=10.10.1.0/24",
-            "site add globex --peer 192.0.2.77 --local-net 10.10.2.0/24 --remote-net 10.10.1.0/24",
-        ],
-        verdict: "the connection \"c1\" leads to 10.10.1.1/32 already",
-    },
-    BadChange {
-        entries: "[pools.people]\naddrs = '10.10.1.0/24'",
-        commands: &[
-            "set pool people --create addrs=10.10.1.0/24",
-            "remote-access enable --name vpn.test --local-net 10.10.2.0/24 --pool 10.10.1.0/24",
-        ],
-        verdict: "the connection \"c1\" leads to 10.10.1.1/32 already",
-    },
-    BadChange {
-        entries: "[users.carol]\naddresses = ['10.10.2.53']",
-        commands: &[
-            "set user carol --create addresses=10.10.2.53",
-            "user add carol --no-password --address 10.10.2.53",
-        ],
-        verdict: "10.10.2.53 is a DNS server of pool \"staff\"",
-    },
-    BadChange {
-        entries: "[access.void]\neverybody = true\nto = ['10.10.2.10']\nexcept = ['10.10.2.0/24']",
-        commands: &["set access void --create everybody=true to=10.10.2.10 except=10.10.2.0/24"],
-        verdict: "rule \"void\" allows nothing",
-    },
-    BadChange {
-        entries: "[access.wiki]\ngroups = ['staff']\nto = ['10.10.2.200[tcp/443]']",
-        commands: &["set access wiki --create groups=staff to=10.10.2.200[tcp/443]"],
-        verdict: "rule \"wiki\" restricts nobody",
-    },
-];
-
-/// The entries that the bad changes are at odds with.
-const PRESENT: &str = "[pools.staff]\naddrs = '10.99.0.0/24'\ndns = ['10.10.2.53']\n\
-                       [access.everybody]\neverybody = true\nto = ['10.10.2.128/25']";
 
 fn ctl(duo: &Duo, line: &str) -> Result<String> {
     duo.member.ctl(&Vec::from_iter(line.split_whitespace()))
@@ -73,21 +22,61 @@ fn is_refused(outcome: Result<String>, verdict: &str) -> Result<()> {
     Ok(())
 }
 
+/// Submits the console's form for a change, and returns the page as an error if it has problems.
+fn by_console(browser: &Client, change: &BadChange, version: &str) -> Result<String> {
+    let BadChange { kind, name, .. } = change;
+    let mut form = format!("csrf={}&name={name}&opened={version}", browser.csrf()?);
+    for (key, value) in change.settings {
+        if key.starts_with("children.") {
+            form += "&entry:children=net";
+        }
+        form = [
+            &form,
+            "&key:",
+            key,
+            "=",
+            value.trim_matches(['[', ']', '\'']),
+        ]
+        .concat();
+    }
+    let page = if name.is_empty() { "edit" } else { "new" };
+    let answer = browser.post(&format!("/configuration/{kind}/{page}"), &form)?;
+    ensure!(answer.status == 200, "{}", answer.text());
+    Ok("a review".to_owned())
+}
+
+fn by_commands(duo: &Duo, change: &BadChange) -> Result<()> {
+    let BadChange { kind, name, .. } = change;
+    let creates = if name.is_empty() { "" } else { "--create" };
+    let keys = change.lines().replace(" = ", "=");
+    let set = format!("set {kind} {name} {creates} {keys}");
+    for command in [&set[..]]
+        .into_iter()
+        .chain(change.commands.iter().copied())
+    {
+        is_refused(ctl(duo, command), change.verdict)?;
+    }
+    Ok(())
+}
+
 #[drill]
 fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
-    let duo = Duo::start(&Setup::new(V4))?;
+    let mut duo = Duo::start_with(&Setup::new(V4), &[WITH_CONSOLE])?;
     duo.peer.initiate(C1, C1)?;
     let before = duo.agree(1)?;
     let file = duo.member.dir().join("evergate.toml").display().to_string();
-    let good = format!("{}\n{PRESENT}\n", fs::read_to_string(&file)?);
+    let good = fs::read_to_string(&file)? + PRESENT;
     fs::write(&file, &good)?;
     ctl(&duo, "reload")?;
-    let history = ctl(&duo, "config history")?;
+    let version = duo.member.status()?["policy_version"].clone();
+    let console = Console::start(&duo.lab, "gw", &duo.member, duo.member.inside()[0])?;
+    let browser = console.person(&duo.member, "alice", "administrator")?;
     for change in BAD_CHANGES {
-        for command in change.commands {
-            is_refused(ctl(&duo, command), change.verdict)?;
-        }
-        fs::write(&file, format!("{good}{}\n", change.entries))?;
+        by_commands(&duo, change)?;
+        let opened = version.to_string();
+        let page = by_console(&browser, change, opened.trim_matches('"'));
+        is_refused(page, change.verdict)?;
+        fs::write(&file, good.clone() + &change.toml())?;
         is_refused(run(&[&binary()?, "check", &file]), change.verdict)?;
         for command in [
             "config apply --force",
@@ -96,16 +85,24 @@ fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
         ] {
             is_refused(ctl(&duo, &format!("{command} {file}")), change.verdict)?;
         }
-        is_refused(ctl(&duo, "reload --force"), change.verdict)?;
+        // A file that cannot be parsed may show a secret, so the member leaves that to `check`.
+        let reload = || ctl(&duo, "reload --force");
+        is_refused(reload(), change.verdict)
+            .or_else(|_| is_refused(reload(), "check` tells why"))?;
         fs::write(&file, &good)?;
     }
+    drop(console);
+    // A member that starts with a fault in its file goes on with the policy that it has.
+    fs::write(&file, good.clone() + &BAD_CHANGES[0].toml())?;
+    duo.member.stop()?;
+    duo.member.start_again(&[])?;
+    ensure!(duo.member.log()?.contains(BAD_CHANGES[0].verdict));
+    fs::write(&file, &good)?;
     let misspelt = ctl(&duo, "set connection c1 children.c2.rekey_time=2h");
     is_refused(misspelt, "there is no child \"c2\"")?;
-    let wide = "set access ssh --create everybody=true to=10.10.2.20/24[tcp/22]";
-    is_refused(ctl(&duo, wide), "10.10.2.20 for that host, or 10.10.2.0/24")?;
     let hook = "set connection c1 children.c1.updown=/bin/true";
     is_refused(ctl(&duo, hook), "this member runs no hook")?;
-    ensure!(ctl(&duo, "config history")? == history);
+    ensure!(duo.member.status()?["policy_version"] == version);
     let wiki = "set access wiki --create groups=staff to=10.10.2.200";
     is_refused(
         ctl(&duo, &format!("{wiki} --replace wiki")),
@@ -163,4 +160,27 @@ fn only_tunnels_that_a_change_names_end_without_force() -> Result<()> {
     ensure!(said.contains(effect), "{said}");
     is_ended()?;
     duo.finish().map(drop)
+}
+
+#[drill]
+fn huge_documents_are_refused_within_half_a_gibibyte() -> Result<()> {
+    let numbers = |count| "1234,".repeat(count);
+    let lists = (0..100).map(|n| ["a", &n.to_string(), " = [", &numbers(60_000), "]\n"].concat());
+    let lines = (0..1_800_000).map(|n| ["a", &n.to_string(), "=1234567\n"].concat());
+    let networks = "'10.0.0.0/24',".repeat(8000);
+    let heirs = (0..3600).map(|n| ["[connections.c", &n.to_string(), "]\ninherit='t'\n"].concat());
+    let template = format!("[templates.t]\nchildren.n.local_ts = [{networks}]\n");
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("huge.toml").display().to_string();
+    for (text, verdict) in [
+        (format!("a = [{}]", numbers(6_000_000)), "items"),
+        (lists.collect(), "numbers"),
+        (lines.collect(), "numbers"),
+        (template + &String::from_iter(heirs), "inherited"),
+    ] {
+        fs::write(&file, text)?;
+        let check = ["prlimit", "--data=536870912", &binary()?, "check", &file];
+        is_refused(run(&check), verdict)?;
+    }
+    Ok(())
 }

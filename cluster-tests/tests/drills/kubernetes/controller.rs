@@ -1,6 +1,7 @@
 //! The controller against a real API server, with the objects and rights that the chart gives it.
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::bad_changes::{BAD_CHANGES, PRESENT};
 use evergate_cluster_tests::cluster::{active, host, leader, serves};
 use evergate_cluster_tests::connection::{Connection, SECRET};
 use evergate_cluster_tests::duo::C1;
@@ -29,6 +30,15 @@ fn resource(kind: &str, name: &str, spec: &Value) -> Value {
         "kind": kind,
         "metadata": { "name": name, "labels": { "evergate.io/cluster": RELEASE } },
         "spec": spec,
+    })
+}
+
+fn config_map(name: &str, text: &str) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": { "name": name, "labels": { "evergate.io/cluster": RELEASE } },
+        "data": { "policy.toml": text },
     })
 }
 
@@ -154,17 +164,10 @@ fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
         "{events}"
     );
 
-    // Not even an invalid ConfigMap keeps a deleted user in.
-    let labels = json!({ "evergate.io/cluster": RELEASE });
-    release.api.apply(&json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": { "name": "broken", "labels": labels },
-        "data": { "broken.toml": "[connections" },
-    }))?;
+    // An invalid ConfigMap holds nothing up.
+    release.api.apply(&config_map("broken", "[connections"))?;
     release.api.kubectl(&["delete", "vpnuser/peer"])?;
     tunnel.ends()?;
-    release.api.kubectl(&["delete", "configmap/broken"])?;
     release.has_condition(BRANCH, "Up", false)?;
     release.api.apply(&resource("VpnUser", "peer", &user))?;
     release.has_condition("vpnuser/peer", "Accepted", true)?;
@@ -172,6 +175,64 @@ fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
     release.api.kubectl(&["delete", BRANCH])?;
     tunnel.ends()?;
     ensure!(connections(&mut release)? == 0);
+    release.lab.passed();
+    Ok(())
+}
+
+/// Waits until a ConfigMap has an event with this text.
+fn has_event(release: &Release, name: &str, text: &str) -> Result<()> {
+    until(secs(60), "the ConfigMap has its event", || {
+        let object = format!("configmap/{name}");
+        let events = release.api.kubectl(&["events", "--for", &object])?;
+        ensure!(events.contains(text), "no {text:?} in {events}");
+        Ok(true)
+    })
+}
+
+#[drill(long)]
+fn objects_and_calls_work_side_by_side_and_meet_the_same_guards() -> Result<()> {
+    let mut values = on_host_network();
+    values["replicas"] = 1.into();
+    let mut release = Release::install(1, values)?;
+    release.api.apply(&config_map("a-present", PRESENT))?;
+    has_event(&release, "a-present", "Applied")?;
+    for (n, change) in BAD_CHANGES.iter().enumerate() {
+        let name = format!("bad-{n}");
+        release.api.apply(&config_map(&name, &change.toml()))?;
+        has_event(&release, &name, change.verdict)?;
+        has_event(&release, &name, "Invalid")?;
+        release.api.kubectl(&["delete", "configmap", &name])?;
+    }
+
+    create_key(&release)?;
+    let mut spec = branch();
+    spec["psk"] = json!({ "name": "branch", "key": "psk" });
+    let apply = |release: &Release, spec: &Value| {
+        release
+            .api
+            .apply(&resource("VpnConnection", "branch", spec))?;
+        release.has_condition(BRANCH, "Accepted", true)
+    };
+    apply(&release, &spec)?;
+    has_event(&release, RELEASE, "10.10.1.1/32 are routed into tunnels")?;
+    let tunnel = Tunnel::establish(&mut release)?;
+    let ctl = |line: &str| release.members[0].ctl(&Vec::from_iter(line.split(' ')));
+    ctl("site add own --peer 192.0.2.77 --remote-net 10.30.0.0/24")?;
+    let refusal = format!("{:?}", ctl("site remove branch"));
+    ensure!(refusal.contains("VpnConnection branch"), "{refusal}");
+    tunnel.lives()?;
+    ctl("set connection branch disabled=true")?;
+    tunnel.ends()?;
+    spec["dpdDelay"] = "17s".into();
+    apply(&release, &spec)?;
+    let entry = ctl("get connection branch")?;
+    ensure!(
+        entry.contains("17s") && entry.contains("disabled = true"),
+        "{entry}"
+    );
+    ctl("get connection own")?;
+    ctl("set connection branch disabled=false")?;
+    tunnel.peer.initiate(C1, C1)?;
     release.lab.passed();
     Ok(())
 }

@@ -91,6 +91,7 @@ impl LeaderView {
         };
         fs::write(office.directory.join("password"), format!("{PASSWORD}\n"))?;
         fs::write(office.directory.join("title"), TITLE)?;
+        office.run("evergate ctl delete connection many")?;
         for block in blocks {
             let said = office.run(block)?;
             ensure!(!said.contains("warning"), "{block}{said}");

@@ -1,7 +1,7 @@
 //! `evergate check`.
 
 use evergate_admin::check::{check_host, wrong_credentials};
-use evergate_changes::faults_of;
+use evergate_changes::faults_of_file;
 use evergate_config::{Config, ConfigLoadError, Sources, parse_local, render, review};
 use evergate_gateway::clock::calendar;
 use evergate_process::daemon::CheckArgs;
@@ -61,24 +61,40 @@ fn judge_with_references(config: &Config, path: &str) -> (String, ExitCode) {
             format!("{path}: error: the file has [member], and refers to {references}; {why}");
         return (text, ExitCode::FAILURE);
     }
+    if let Some(faults) = faults(config, path) {
+        return (faults, ExitCode::FAILURE);
+    }
     let verdict = format!("{path}: good, apart from {references}, which `ctl config diff` checks");
     let text = format!("{}\n{verdict}", render(path, &config.warnings));
     (text.trim_start().to_owned(), ExitCode::SUCCESS)
 }
 
+/// The faults of a document as lines, if it has any.
+fn faults(config: &Config, path: &str) -> Option<String> {
+    let all = faults_of_file(config);
+    let lines = all.iter().map(|fault| match fault.located_in(config) {
+        Some(problem) => render(path, &[problem]),
+        None => format!("{path}: error: {}", fault.text),
+    });
+    (!all.is_empty()).then(|| Vec::from_iter(lines).join("\n"))
+}
+
 /// Returns the report on a valid document, and the exit code.
 fn judge(config: &Config, path: &str) -> (String, ExitCode) {
     let mut lines = Vec::new();
-    let warnings = review::warnings(config, &config.policy, calendar());
+    let mut warnings = review::warnings(config, &config.policy, calendar());
+    // These are among the faults.
+    warnings.retain(|warning| {
+        config
+            .host_bits
+            .iter()
+            .all(|own| own.text != warning.message)
+    });
     if !warnings.is_empty() {
         lines.push(render(path, &warnings));
     }
-    let faults = faults_of(&config.policy);
-    if !faults.is_empty() {
-        lines.extend(faults.iter().map(|fault| match fault.located_in(config) {
-            Some(problem) => render(path, &[problem]),
-            None => format!("{path}: error: {}", fault.text),
-        }));
+    if let Some(faults) = faults(config, path) {
+        lines.push(faults);
         return (lines.join("\n"), ExitCode::FAILURE);
     }
     if let (Some(member), Some(cluster)) = (&config.member, &config.cluster) {

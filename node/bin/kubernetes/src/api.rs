@@ -83,7 +83,6 @@ pub(crate) struct ApiServer {
     pub(crate) release: Release,
     /// The address that calls go to, unless it is a name.
     address: Option<IpAddr>,
-    events: Recorder,
     /// Time of the last failed call, during an outage.
     failed: Arc<Mutex<Option<Instant>>>,
 }
@@ -100,7 +99,6 @@ impl ApiServer {
         let address = host.trim_matches(['[', ']']).parse().ok();
         let client = Client::try_from(config)?;
         Ok(Self {
-            events: Recorder::new(client.clone(), "evergate.io/controller".into()),
             client,
             address,
             release,
@@ -251,7 +249,9 @@ impl ApiServer {
             action: "Reconcile".to_owned(),
             secondary: None,
         };
-        let published = self.events.publish(&event, about);
+        // A recorder takes an event for the repetition of any with its reason, and drops its note.
+        let recorder = Recorder::new(self.client.clone(), "evergate.io/controller".into());
+        let published = recorder.publish(&event, about);
         let _ = self.call("record an event", published).await;
     }
 }

@@ -41,9 +41,6 @@ evergate_catalog::events! {
     /// controller retries.
     /// Remedy: If the warning persists, run `ctl doctor`.
     WARN ObjectsPostponed = "objects-postponed",
-    /// A `VpnUser` was disabled or deleted while an invalid ConfigMap blocks other changes. The
-    /// user is disabled in the policy in force.
-    INFO UserDisabled = "user-disabled",
     /// The EndpointSlice of a gateway now leads to this pod.
     INFO EndpointReplaced = "endpoint-replaced",
     /// The pod's web console or portal has ended or could not start, and is started again in 5 s.

@@ -40,6 +40,7 @@ pub(super) async fn status(node: &MemberContext) -> GetStatusResponse {
         listing_holds: latencies(&node.replica.piece_times()),
         confirm_by_ms: crate::config::trial::deadline_ms(node),
         relaying: relaying(node),
+        format_version: node.replica.read(|state| state.format_version().0.into()),
         backup_age_ms: crate::backup::age(node).map(|age| crate::history::micros(age) / 1000),
         ..GetStatusResponse::default()
     };

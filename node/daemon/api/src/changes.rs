@@ -1,7 +1,7 @@
 //! The way of a change of the policy through the door, and into the log.
 
 use crate::{AdminError, blocking};
-use evergate_changes::{Admitted, Change, ReadState, Refused};
+use evergate_changes::{Admitted, AdmittedUser, Change, ReadState, Refused, UserChange};
 use evergate_cluster::{ProposeError, Replica};
 use evergate_gateway::clock::{SystemEntropy, calendar};
 use evergate_ike::{certificate::KnownCrls, env::Entropy};
@@ -57,6 +57,19 @@ pub async fn admit(
     let state = Replicated(replica.clone());
     let now = calendar();
     Ok(blocking(move || evergate_changes::admit(&state, change, crls, now)).await??)
+}
+
+/// Takes a change of a user through the [door](evergate_changes::admit_user).
+///
+/// # Errors
+/// If the door refuses it.
+pub async fn admit_user(
+    replica: &Replica,
+    change: UserChange,
+) -> Result<AdmittedUser, ChangeError> {
+    let state = Replicated(replica.clone());
+    let now = calendar();
+    Ok(blocking(move || evergate_changes::admit_user(&state, change, now)).await??)
 }
 
 /// Commits a change, and returns the new version. `beside` goes into the log entry that puts the

@@ -15,7 +15,7 @@ use evergate_ike::certificate::KnownCrls;
 pub async fn admit(node: &RunningMember, mut change: Change) -> Result<Admitted, ChangeError> {
     change.hook_refusal.clone_from(&node.hooks.refusal);
     let fetched = node.credentials.fetched_crls().borrow().clone();
-    let held = node.credentials.held_crls(&change.resulting()).await;
+    let held = node.credentials.held_crls(&change.merged()).await;
     changes::admit(&node.replica, change, KnownCrls { held, fetched }).await
 }
 

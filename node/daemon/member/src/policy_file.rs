@@ -227,7 +227,7 @@ pub async fn reload(node: &RunningMember, config: &Config, force: bool) -> anyho
     let (version, present) = node.versioned_policy();
     let put_in_force = async |policy| {
         let before = (version, Arc::clone(&present));
-        let change = Change::whole(before, policy, Origin::Reload, &author(member));
+        let change = change_by((config, member), before, policy, Origin::Reload);
         let admitted = policy::admit(node, Change { force, ..change }).await?;
         record(replica, (config, member), &admitted, "reload").await
     };
@@ -271,6 +271,23 @@ fn author(member: &MemberTable) -> String {
     format!("the file of {}", member.name)
 }
 
+/// A change in the name of the file, which may take only a part of that file.
+fn change_by(
+    (config, member): (&Config, &MemberTable),
+    before: (u64, Arc<Policy>),
+    policy: Policy,
+    origin: Origin,
+) -> Change {
+    let taken = config
+        .host_bits
+        .iter()
+        .filter(|own| !own.is_new_to(&policy));
+    Change {
+        host_bits: taken.cloned().collect(),
+        ..Change::whole(before, policy, origin, &author(member))
+    }
+}
+
 /// Replaces a version of the policy while the member starts.
 async fn start_with(
     replica: &Replica,
@@ -278,7 +295,7 @@ async fn start_with(
     before: (u64, Arc<Policy>),
     policy: Policy,
 ) -> Result<(), ChangeError> {
-    let change = Change::whole(before, policy, Origin::Start, &author(member));
+    let change = change_by((config, member), before, policy, Origin::Start);
     let admitted = admit(replica, change, KnownCrls::default()).await?;
     let recorded = record(replica, (config, member), &admitted, "start").await;
     recorded.map(drop)
@@ -299,6 +316,9 @@ async fn record(
     let effects = review.effects.iter().map(|effect| &effect.text);
     for sentence in effects.chain(&review.warnings) {
         changes += &format!("; {sentence}");
+    }
+    if review.loss_count > 0 {
+        changes += &format!("; SAs that lose access: {}", review.loss_count);
     }
     let mut entry = audit_entry(
         replica,

@@ -1,22 +1,27 @@
 //! The users of the cluster. Users of the policy are listed here too, but can be changed only in
 //! the policy.
 
-use evergate_api::{AdminError, changes, commit, search::Search, walk};
-use evergate_changes::{Change, Origin, Servers};
-use evergate_config::unknown_group;
+use evergate_api::{
+    AdminError,
+    changes::{self, ChangeError},
+    commit,
+    search::Search,
+    walk,
+};
+use evergate_changes::{Change, Origin, Refused, UserChange};
 use evergate_handle::MemberHandle;
 use evergate_ike::{
     certificate::KnownCrls,
-    policy::{Policy, User, groups_in, is_device_name, user_name},
+    policy::{Policy, User, is_device_name, user_name},
 };
 use evergate_model::{Secret, UnixMillis};
 use evergate_proto::admin::{
-    self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
-    UpdateUserRequest,
+    self, AddUserRequest, ApplyConfigResponse, ListUsersRequest, RemoveUserRequest,
+    RemoveUserResponse, UpdateUserRequest,
 };
 use evergate_state::{Bar, Command, RecordCommand, State};
 use futures::{Stream, StreamExt, future::ready, stream};
-use std::{net::IpAddr, pin::pin};
+use std::net::IpAddr;
 use zeroize::Zeroizing;
 
 /// Longest password in UTF-16 code units (RFC 2759 §8.3).
@@ -38,19 +43,15 @@ pub async fn add(node: &MemberHandle, request: AddUserRequest) -> Result<admin::
     let name = new_name(&request.name)?;
     let user = User {
         nt_hash,
-        groups: groups(node, request.groups, &[])?,
-        addresses: addresses(node, &name, &request.addresses).await?,
+        groups: groups(request.groups)?,
+        addresses: addresses(&request.addresses)?,
         disabled: false,
     };
     if node.replica.read(|state| state.user_entry(&name).is_some()) {
         let what = format!("there is a user {name:?} already");
         return Err(AdminError::Refused(what));
     }
-    match request.expires_at_ms {
-        Some(at_ms) => set_expiry(node, &name, at_ms, Some((None, user.clone()))).await?,
-        None => set(node, &name, None, Some(user.clone())).await?,
-    }
-    Ok(changed(node, &name, &user, true))
+    put(node, &name, None, user, request.expires_at_ms).await
 }
 
 /// Changes the parts of a user that the request names.
@@ -66,7 +67,12 @@ pub async fn update(
     if let (Some(at_ms), Some(user), None) = (request.expires_at_ms, &entry, request.disabled)
         && is_switch
     {
-        set_expiry(node, &name, at_ms, None).await?;
+        let change = RecordCommand::SetExpiry {
+            name: name.clone(),
+            at: expiry(at_ms),
+            entry: None,
+        };
+        commit(node, Command::ChangeRecords(Box::new(change))).await?;
         return Ok(changed(node, &name, user, false));
     }
     let is_switch = is_switch && request.expires_at_ms.is_none();
@@ -99,20 +105,15 @@ pub async fn update(
     user.nt_hash = nt_hash.or(user.nt_hash);
     user.disabled = request.disabled.unwrap_or(user.disabled);
     if let Some(new) = request.groups {
-        user.groups = groups(node, new.items, &user.groups)?;
+        user.groups = groups(new.items)?;
     }
     if let Some(new) = request.addresses {
-        user.addresses = addresses(node, &name, &new.items).await?;
+        user.addresses = addresses(&new.items)?;
     }
-    let is_new = before.is_none();
-    if is_new {
+    if before.is_none() {
         new_name(&name)?;
     }
-    match request.expires_at_ms {
-        Some(at_ms) => set_expiry(node, &name, at_ms, Some((before, user.clone()))).await?,
-        None => set(node, &name, before, Some(user.clone())).await?,
-    }
-    Ok(changed(node, &name, &user, is_new))
+    put(node, &name, before, user, request.expires_at_ms).await
 }
 
 /// The hash of a password that a user is to get.
@@ -132,7 +133,7 @@ fn is_configured(node: &MemberHandle, name: &str) -> bool {
         .read(|state| state.policy().users.contains_key(name))
 }
 
-/// For a controller that must keep a user out while it cannot make a whole valid document.
+/// Disables a user of the policy by a new version.
 async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::User, AdminError> {
     let (version, before) = node.versioned_policy();
     let unknown = || AdminError::NotFound(format!("the policy has no user {name:?}"));
@@ -140,7 +141,7 @@ async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::Use
     let user = policy.users.get_mut(name).ok_or_else(unknown)?;
     user.disabled = true;
     let user = user.clone();
-    let change = Change::whole((version, before), policy, Origin::Upkeep, "UpdateUser");
+    let change = Change::whole((version, before), policy, Origin::Edit, "UpdateUser");
     let admitted = changes::admit(&node.replica, change, KnownCrls::default()).await?;
     changes::commit(&node.replica, &admitted, None).await?;
     Ok(changed(node, name, &user, false))
@@ -155,7 +156,20 @@ pub async fn remove(
     let read = |state: &State| (state.user(&name).is_some(), state.bar(&name));
     let (known, bar) = node.replica.read(read);
     match (request.forget, bar) {
-        (false, _) => set(node, &name, added(node, &name)?, None).await?,
+        (false, _) => {
+            let before = added(node, &name)?;
+            let (after, expiry) = (None, None);
+            set(
+                node,
+                UserChange {
+                    name,
+                    before,
+                    after,
+                    expiry,
+                },
+            )
+            .await?;
+        }
         (true, Some(Bar::Removed)) => commit(node, Command::LiftBar(name)).await?,
         (true, _) => {
             let what = format!("there is no removed user {name:?}");
@@ -216,12 +230,23 @@ fn shown(state: &State, name: &str, user: &User) -> admin::User {
         added: false,
         expires_at_ms: state.expiry_date(name).map(|at| at.0),
         last_login_ms: state.last_login(name).map(|at| at.0),
+        applied: None,
     }
 }
 
 /// The user that the API may change. A change to one that the policy hides would have no effect.
 fn added(node: &MemberHandle, name: &str) -> Result<Option<User>, AdminError> {
     node.replica.read(|state| {
+        if let Some(record) = state.policy().managed.get("users", name) {
+            let remedy = match record.operator_disables {
+                true => format!("`ctl set user {name} disabled=false` enables the user again"),
+                false => "`ctl user disable` blocks the user meanwhile".to_owned(),
+            };
+            let object = &record.object;
+            return Err(AdminError::Refused(format!(
+                "user {name:?} belongs to the Kubernetes {object}: change it there; {remedy}"
+            )));
+        }
         if state.policy().users.contains_key(name) {
             return Err(AdminError::Refused(format!(
                 "user {name:?} is part of the configuration: change it there, and apply that; \
@@ -232,34 +257,51 @@ fn added(node: &MemberHandle, name: &str) -> Result<Option<User>, AdminError> {
     })
 }
 
-async fn set(
-    node: &MemberHandle,
-    name: &str,
-    expected: Option<User>,
-    user: Option<User>,
-) -> Result<(), AdminError> {
-    let command = Command::SetUser {
-        name: name.to_owned(),
-        expected: expected.map(Box::new),
-        user: user.map(Box::new),
-    };
-    commit(node, command).await
+/// Takes a change through the door, and commits it.
+async fn set(node: &MemberHandle, change: UserChange) -> Result<ApplyConfigResponse, AdminError> {
+    let admitted = changes::admit_user(&node.replica, change).await;
+    let admitted = admitted.map_err(|error| match error {
+        ChangeError::Refused(Refused::NoGroup { problem, .. }) => {
+            AdminError::field("groups", problem)
+        }
+        ChangeError::Refused(Refused::Faults(_)) => AdminError::field("addresses", error),
+        other => other.into(),
+    })?;
+    let (command, review) = admitted.into_parts();
+    commit(node, command).await?;
+    Ok(ApplyConfigResponse {
+        version: node.replica.read(State::policy_version),
+        changed: !review.changes.is_empty(),
+        losses: review.losses,
+        loss_count: review.loss_count,
+        effects: review.effects,
+        ..ApplyConfigResponse::default()
+    })
 }
 
-/// Sets a user's expiry, 0 for never, and in the same step replaces the expected entry by a new
-/// one.
-async fn set_expiry(
+/// Replaces the entry of a user who has had the one `before`, and perhaps sets an expiry.
+async fn put(
     node: &MemberHandle,
     name: &str,
-    at_ms: u64,
-    entry: Option<(Option<User>, User)>,
-) -> Result<(), AdminError> {
-    let change = RecordCommand::SetExpiry {
+    before: Option<User>,
+    user: User,
+    expires_at_ms: Option<u64>,
+) -> Result<admin::User, AdminError> {
+    let is_new = before.is_none();
+    let change = UserChange {
         name: name.to_owned(),
-        at: (at_ms != 0).then_some(UnixMillis(at_ms)),
-        entry,
+        before,
+        after: Some(user.clone()),
+        expiry: expires_at_ms.map(expiry),
     };
-    commit(node, Command::ChangeRecords(Box::new(change))).await
+    let applied = Some(set(node, change).await?);
+    let shown = changed(node, name, &user, is_new);
+    Ok(admin::User { applied, ..shown })
+}
+
+/// The expiry in a request, in which 0 stands for never.
+fn expiry(at_ms: u64) -> Option<UnixMillis> {
+    (at_ms != 0).then_some(UnixMillis(at_ms))
 }
 
 pub(crate) fn name(text: &str) -> Result<String, AdminError> {
@@ -288,12 +330,8 @@ fn hash(password: String) -> Result<Secret, AdminError> {
     Ok(Secret::new(hash.to_vec()))
 }
 
-/// Checks the new groups of a user who `had` these.
-fn groups(
-    node: &MemberHandle,
-    names: Vec<String>,
-    had: &[String],
-) -> Result<Vec<String>, AdminError> {
+/// Checks the form of the names of groups.
+fn groups(names: Vec<String>) -> Result<Vec<String>, AdminError> {
     let is_name = |name: &String| {
         let is_plain = !name.contains(char::is_control) && name.trim() == name;
         (1..=MAX_GROUP_NAME).contains(&name.len()) && is_plain
@@ -304,22 +342,11 @@ fn groups(
         );
         return Err(AdminError::field("groups", expected));
     }
-    let policy = node.policy();
-    let new = names.iter().filter(|group| !had.contains(group));
-    let known = groups_in(&policy.connections, &policy.pools, &policy.access);
-    match unknown_group(new, &known) {
-        Some(problem) => Err(AdminError::field("groups", problem)),
-        None => Ok(names),
-    }
+    Ok(names)
 }
 
-/// Parses the fixed addresses of a user. That no other user has them is checked as a courtesy: what
-/// keeps an address from being used twice is its lease (invariant 6).
-async fn addresses(
-    node: &MemberHandle,
-    name: &str,
-    texts: &[String],
-) -> Result<Vec<IpAddr>, AdminError> {
+/// Parses the fixed addresses of a user.
+fn addresses(texts: &[String]) -> Result<Vec<IpAddr>, AdminError> {
     let mut all: Vec<IpAddr> = Vec::new();
     for text in texts {
         let is_usable = |a: &IpAddr| !(a.is_unspecified() || a.is_loopback() || a.is_multicast());
@@ -329,26 +356,6 @@ async fn addresses(
             let problem = format!("{text:?}: expected at most one unicast address of each family");
             AdminError::field("addresses", problem)
         })?);
-    }
-    if all.is_empty() {
-        return Ok(all);
-    }
-    let entry = node.replica.read(|state| state.user_entry(name).cloned());
-    let had = entry.map(|user| user.addresses).unwrap_or_default();
-    let policy = node.policy();
-    let servers = Servers::of(&policy);
-    let mut new = all.iter().filter(|address| !had.contains(address));
-    if let Some(objection) = new.find_map(|address| servers.objection(*address)) {
-        return Err(AdminError::field("addresses", objection));
-    }
-    let wanted: Vec<String> = all.iter().map(ToString::to_string).collect();
-    let mut users = pin!(list(node, ListUsersRequest::default())?);
-    while let Some(other) = users.next().await {
-        let taken = wanted.iter().find(|a| other.addresses.contains(a));
-        if let (Some(address), true) = (taken, other.name != name) {
-            let what = format!("{address} is the fixed address of user {:?}", other.name);
-            return Err(AdminError::Refused(what));
-        }
     }
     Ok(all)
 }

@@ -14,6 +14,7 @@ mod eap;
 mod interfaces;
 mod interned;
 mod lookup;
+mod managed;
 mod nat;
 mod pools;
 mod principal;
@@ -35,6 +36,7 @@ pub use chunked_map::ChunkedMap;
 pub use eap::*;
 pub use interfaces::*;
 pub use interned::{Internable, Interned};
+pub use managed::{Managed, ManagedEntries};
 pub use nat::*;
 pub use pools::*;
 pub use principal::*;
@@ -104,6 +106,9 @@ pub struct Policy {
     /// The algorithms that SAs may have. The proposals of the connections are within it.
     #[serde(default, skip_serializing_if = "AlgorithmProfile::is_none")]
     pub algorithms: AlgorithmProfile,
+    /// The entries that belong to the Kubernetes controller.
+    #[serde(default, skip_serializing_if = "ManagedEntries::is_empty")]
+    pub managed: ManagedEntries,
 }
 
 /// A virtual gateway, served by one member at a time.
@@ -143,13 +148,14 @@ pub struct ForwardedPorts {
 }
 
 impl Policy {
-    /// The policy without its connections, pre-shared keys and users.
+    /// The policy without its connections, pre-shared keys, users and records of managed entries.
     #[must_use]
     pub fn other_tables(&self) -> Self {
         Self {
             connections: Resources::default(),
             secrets: Resources::default(),
             users: ChunkedMap::default(),
+            managed: ManagedEntries::default(),
             ..self.clone()
         }
     }

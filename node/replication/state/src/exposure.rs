@@ -130,6 +130,7 @@ fn secrets_since<'p>(earlier: &Policy, policy: &'p Policy) -> Vec<Named<'p>> {
         retransmit: _,
         gateways: _,
         algorithms: _,
+        managed: _,
     } = policy;
     let mut all = Vec::new();
     let changed = earlier.connections.difference(connections).new.into_iter();

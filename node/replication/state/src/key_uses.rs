@@ -7,9 +7,11 @@ use crate::{
     limits::{MAX_BACKUPS_PER_KEY, MAX_KEYS, MAX_NAME},
     state::State,
 };
+use evergate_ike::policy::ManagedEntries;
 use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// What the cluster knows of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,9 +95,11 @@ impl State {
     }
 
     /// Puts on record the backup that this state was read from, which cannot have its own record.
+    /// No controller comes with a backup, so all entries of the policy become the operator's.
     #[must_use]
     pub fn restored_from(mut self, backup: &BackupRecord) -> Self {
         self.body.key_uses.list(backup);
+        Arc::make_mut(&mut self.body.revisions.current.policy).managed = ManagedEntries::default();
         self
     }
 

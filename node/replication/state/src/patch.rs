@@ -1,7 +1,9 @@
 //! The difference between two policies, as the log and the history hold it.
 
 use crate::document;
-use evergate_ike::policy::{Change, Connection, Policy, Resource, Resources, SharedSecret, User};
+use evergate_ike::policy::{
+    Change, Connection, Managed, Policy, Resource, Resources, SharedSecret, User,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -16,8 +18,10 @@ pub(crate) enum Step {
     Secret(Change<SharedSecret>),
     /// Sets or removes the user of a name.
     User(String, Option<User>),
-    /// Replaces all other tables. This policy has no connections, secrets or users.
+    /// Replaces all other tables. This policy has nothing that another step changes.
     Rest(Arc<Policy>),
+    /// Sets or removes the record of a managed entry.
+    Managed(String, Option<Managed>),
 }
 
 /// The choice among the patches that lead to the same order of resources.
@@ -52,6 +56,15 @@ impl Patch {
         }
         for (name, user) in after.users.difference(&before.users) {
             steps.push(Step::User(name.clone(), Some(user.clone())));
+        }
+        let (former, coming) = (&before.managed.0, &after.managed.0);
+        for (key, _) in former.difference(coming) {
+            if !coming.contains_key(key) {
+                steps.push(Step::Managed(key.clone(), None));
+            }
+        }
+        for (key, record) in coming.difference(former) {
+            steps.push(Step::Managed(key.clone(), Some(record.clone())));
         }
         let rest = after.other_tables();
         if rest != before.other_tables() {
@@ -89,11 +102,16 @@ impl Patch {
                     drop(policy.users.insert(name.clone(), user.clone()))
                 }
                 Step::User(name, None) => drop(policy.users.remove(name)),
+                Step::Managed(key, Some(record)) => {
+                    drop(policy.managed.0.insert(key.clone(), record.clone()))
+                }
+                Step::Managed(key, None) => drop(policy.managed.0.remove(key)),
                 Step::Rest(rest) => {
                     policy = Policy {
                         connections: policy.connections,
                         secrets: policy.secrets,
                         users: policy.users,
+                        managed: policy.managed,
                         ..Policy::clone(rest)
                     };
                 }

@@ -226,6 +226,19 @@ impl State {
         Ok(Outcome::Applied)
     }
 
+    /// Sets a policy. If the present version is on trial, the new one inherits that.
+    pub(crate) fn set_policy_beside_trial(
+        &mut self,
+        expected: u64,
+        policy: &Arc<Policy>,
+        author: &str,
+    ) -> Result<Outcome, Refusal> {
+        let trial = self.body.revisions.trial.clone();
+        let outcome = self.set_policy(expected, policy, author)?;
+        self.body.revisions.trial = trial;
+        Ok(outcome)
+    }
+
     /// Ends the trial of this version. Of a confirmation and a rollback, only the first succeeds.
     pub(crate) fn confirm_policy(&mut self, version: u64) -> Result<Outcome, Refusal> {
         let Revisions { current, trial, .. } = &mut self.body.revisions;
@@ -235,13 +248,15 @@ impl State {
             .ok_or(Refusal::NoPolicyTrial(version))
     }
 
-    /// Applies the fallback of a trial as a new version. Revocations stay (invariant 11).
+    /// Applies the fallback of a trial as a new version. Revocations stay (invariant 11), and so do
+    /// the managed entries.
     pub(crate) fn revert_policy(&mut self, version: u64) -> Result<Outcome, Refusal> {
         let trial = self
             .policy_trial()
             .filter(|_| version == self.policy_version());
         let fallback = &trial.ok_or(Refusal::NoPolicyTrial(version))?.fallback;
         let mut policy = Policy::clone(&fallback.policy);
+        policy.keep_managed(self.policy());
         policy.keep_revocations(self.policy());
         let author = format!("the rollback of unconfirmed version {version}");
         self.set_policy(version, &Arc::new(policy), &author)

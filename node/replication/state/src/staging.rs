@@ -28,6 +28,9 @@ pub struct PolicyProposal {
     pub author: String,
     /// The time after which the new version is rolled back, unless it is confirmed.
     pub confirm_within: Option<Duration>,
+    /// Whether a trial goes on. Its rollback leaves the managed entries alone, so a change of only
+    /// those need not confirm it.
+    pub keeps_trial: bool,
 }
 
 /// One part of a change of the policy.
@@ -49,6 +52,14 @@ pub struct PolicyPart {
 pub(crate) struct Completion {
     author: String,
     confirm_within: Option<Duration>,
+    #[serde(default)]
+    keeps_trial: bool,
+}
+
+impl PolicyPart {
+    pub(crate) fn keeps_trial(&self) -> bool {
+        self.completion.as_ref().is_some_and(|own| own.keeps_trial)
+    }
 }
 
 /// The progress of a change that has several parts.
@@ -72,6 +83,7 @@ impl PolicyProposal {
             after: policy,
             author,
             confirm_within,
+            keeps_trial,
         } = self;
         let patches = Patch::between(&before, &policy, Form::Quick).split(MAX_POLICY_PART);
         let count = patches.len();
@@ -79,6 +91,7 @@ impl PolicyProposal {
             let completion = (number + 1 == count).then(|| Completion {
                 author: author.clone(),
                 confirm_within,
+                keeps_trial,
             });
             Command::ChangePolicy(Box::new(PolicyPart {
                 expected,
@@ -109,6 +122,7 @@ impl State {
         let Some(Completion {
             author,
             confirm_within,
+            keeps_trial,
         }) = &part.completion
         else {
             let staging = Staging {
@@ -120,6 +134,7 @@ impl State {
             return Ok(Outcome::Applied);
         };
         match *confirm_within {
+            None if *keeps_trial => self.set_policy_beside_trial(part.expected, &policy, author),
             None => self.set_policy(part.expected, &policy, author),
             Some(within) => self.try_policy(part.expected, &policy, author, within),
         }

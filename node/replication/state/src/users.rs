@@ -1,7 +1,7 @@
 //! The users of the policy and of the administration API, and the bars that outlast their entries.
 
 use crate::{
-    command::{Outcome, Refusal},
+    command::{Command, Outcome, Refusal},
     limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS},
     state::State,
 };
@@ -71,6 +71,17 @@ impl Bars {
     /// is forgotten to make room: either would let a removed user log in.
     fn is_full(&self) -> bool {
         self.removed.len() >= MAX_REMOVED_USERS
+    }
+}
+
+impl Command {
+    /// The command that replaces the `expected` entry of a user.
+    pub fn set_user(name: String, expected: Option<User>, user: Option<User>) -> Self {
+        Self::SetUser {
+            name,
+            expected: expected.map(Box::new),
+            user: user.map(Box::new),
+        }
     }
 }
 

@@ -1,26 +1,31 @@
 //! A change of the policy, as an entrance hands it to the door.
 
-use evergate_config::PresentTables;
+use evergate_config::{HostBits, PolicyTable, PresentTables};
 use evergate_ike::policy::Policy;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The way by which a change comes. It decides which entries count as named by the change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// A caller sets or deletes entries by their names.
-    Edit,
-    /// A caller adds a site or turns a feature on, which is meant to end no tunnel.
-    Addition,
-    /// A caller sends a document, which replaces whole tables.
-    Document,
-    /// A caller returns to an earlier version.
-    Rollback,
-    /// A member reads its own file again.
-    Reload,
-    /// A member starts with its own file. Nobody could consent to anything.
-    Start,
-    /// The cluster renews a certificate, or its controller disables a user.
-    Upkeep,
+listed! {
+    /// The way by which a change comes. It decides which entries count as named by the change.
+    pub enum Origin {
+        /// A caller sets or deletes entries by their names.
+        Edit,
+        /// A caller adds a site or turns a feature on, which is meant to end no tunnel.
+        Addition,
+        /// A caller sends a document, which replaces whole tables.
+        Document,
+        /// A caller returns to an earlier version.
+        Rollback,
+        /// A caller changes a user that the API keeps beside the policy.
+        User,
+        /// The Kubernetes controller replaces the entries that the given policy lists as managed.
+        Controller,
+        /// A member reads its own file again.
+        Reload,
+        /// A member starts with its own file. Nobody could consent to anything.
+        Start,
+        /// The cluster renews a certificate.
+        Upkeep,
+    }
 }
 
 impl Origin {
@@ -29,6 +34,9 @@ impl Origin {
         !matches!(self, Self::Start | Self::Upkeep)
     }
 }
+
+/// Some entries, by their tables and names.
+pub type Forced = BTreeSet<(PolicyTable, String)>;
 
 /// A change that somebody asks for.
 #[derive(Clone, Debug)]
@@ -41,12 +49,17 @@ pub struct Change {
     pub tables: PresentTables,
     /// The new contents of these tables.
     pub given: Policy,
+    /// What a member's file has said beyond these contents. A caller's text is refused for it
+    /// while it is parsed.
+    pub host_bits: Vec<HostBits>,
     /// The way by which the change comes.
     pub origin: Origin,
-    /// The name that the history shows.
+    /// The name of the caller.
     pub author: String,
     /// Whether the change may end tunnels that it does not name.
     pub force: bool,
+    /// The same for single entries of the controller, whose change has many authors.
+    pub forced: Forced,
     /// The time after which the change is rolled back, unless it is confirmed.
     pub confirm_within: Option<Duration>,
     /// Why the member that takes the change runs no hook, if that is so.
@@ -66,9 +79,11 @@ impl Change {
             before,
             tables: PresentTables::all(),
             given,
+            host_bits: Vec::new(),
             origin,
             author: author.to_owned(),
             force: false,
+            forced: Forced::new(),
             confirm_within: None,
             hook_refusal: None,
         }
@@ -81,8 +96,21 @@ impl Change {
             .then(|| format!("the change adds a hook, and this member runs no hook: {why}"))
     }
 
-    /// The policy after the change.
-    pub fn resulting(&self) -> Policy {
+    /// The name that the history shows.
+    pub(crate) fn signature(&self) -> String {
+        match self.origin {
+            Origin::Controller => format!("the Kubernetes controller ({})", self.author),
+            _ => self.author.clone(),
+        }
+    }
+
+    /// Whether a trial of the present version goes on after the change.
+    pub(crate) fn keeps_trial(&self) -> bool {
+        self.origin == Origin::Controller && !self.before.managed.is_empty()
+    }
+
+    /// The policy with the given tables, whoever owns their entries.
+    pub fn merged(&self) -> Policy {
         self.tables.merge(&self.given, &self.before)
     }
 }

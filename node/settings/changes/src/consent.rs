@@ -1,13 +1,13 @@
 //! The changes that need `force`: those that end working tunnels which they do not name.
 
-use crate::{Change, Origin, effects::SaLoss};
+use crate::{Change, Origin, ReadState, effects::SaLoss};
 use evergate_config::{
     PolicyTable,
     changes::{self, ChangeKind, TableChange},
 };
-use evergate_ike::sa::Withdrawal;
+use evergate_ike::{policy::Policy, sa::Withdrawal};
 use evergate_text::counted;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// What a change names: connections, and the tables in which it withdraws credentials.
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl<'a> Named<'a> {
     fn by(origin: Origin, changes: &'a [TableChange]) -> Self {
         // A document removes an entry by leaving it out, which is easily done by mistake.
         let names_removals = match origin {
-            Origin::Edit => true,
+            Origin::Edit | Origin::User | Origin::Controller => true,
             Origin::Document | Origin::Reload => false,
             Origin::Addition | Origin::Rollback | Origin::Start | Origin::Upkeep => {
                 return Self::default();
@@ -74,6 +74,10 @@ pub(crate) fn objection(
     changes: &[TableChange],
     losses: &[SaLoss],
 ) -> Option<String> {
+    // Whoever has changed or deleted an object has consented, but see `displacement`.
+    if change.origin == Origin::Controller {
+        return None;
+    }
     if let Some(used) = changes::in_use(changes) {
         return Some(format!(
             "the new policy removes entries that are in use: {used}"
@@ -90,17 +94,52 @@ pub(crate) fn objection(
             first.reason
         ));
     }
-    // Such a site may be down just now. Its packets would leave in the clear all the same.
-    let is_dropped = |entry: &&TableChange| {
-        let former = change.before.connection(&entry.name);
-        entry.kind == ChangeKind::Removed
-            && matches!(change.origin, Origin::Document | Origin::Reload)
-            && former.is_some_and(|c| c.always_up && !c.disabled)
+    matches!(change.origin, Origin::Document | Origin::Reload)
+        .then(|| left_out(&change.before, changes))?
+}
+
+/// Objects to a file that brings back the entry of a deleted object, as an earlier export does.
+pub(crate) fn revival(
+    state: &impl ReadState,
+    change: &Change,
+    changes: &[TableChange],
+) -> Option<String> {
+    if change.before.managed.is_empty() || change.origin != Origin::Document {
+        return None;
+    }
+    let history =
+        state.read(|state| Vec::from_iter(state.revisions().map(|r| Arc::clone(&r.policy))));
+    let mut added = changes.iter().filter(|c| c.kind == ChangeKind::Added);
+    added.find_map(|TableChange { table, name, .. }| {
+        let key = table.parse::<PolicyTable>().ok()?.key();
+        let record = history
+            .iter()
+            .find_map(|policy| policy.managed.get(key, name))?;
+        Some(format!(
+            "the file brings back the {table} {name:?}, which the Kubernetes {} no longer defines",
+            record.object
+        ))
+    })
+}
+
+/// Objects to a connection that a file leaves out, although it has no tunnel just now. Its peers
+/// would be locked out all the same, and the packets for them would leave in the clear.
+fn left_out(before: &Policy, changes: &[TableChange]) -> Option<String> {
+    let of_kind =
+        |kind| of_table(changes, PolicyTable::Connections).filter(move |c| c.kind == kind);
+    let removed = of_kind(ChangeKind::Removed).filter_map(|c| before.connection(&c.name));
+    let mut enabled = removed.filter(|connection| !connection.disabled);
+    // A file with new connections was probably meant to be added to the others.
+    let (dropped, why) = match of_kind(ChangeKind::Added).next() {
+        Some(new) => (enabled.next()?, format!("while it adds {:?}", new.name)),
+        None => {
+            let why = "which is meant to be always up".to_owned();
+            (enabled.find(|connection| connection.always_up)?, why)
+        }
     };
-    let dropped = of_table(changes, PolicyTable::Connections).find(is_dropped)?;
+    let name = &dropped.name;
     Some(format!(
-        "the change removes connection {:?}, which is meant to be always up, without naming it",
-        dropped.name
+        "the change removes connection {name:?}, {why}, without naming it"
     ))
 }
 
@@ -109,6 +148,6 @@ pub(crate) fn advice(origin: Origin) -> &'static str {
     match origin {
         Origin::Edit | Origin::Document | Origin::Rollback => ", use --force to apply it anyway",
         Origin::Reload => ", use `evergate ctl reload --force` to apply it anyway",
-        Origin::Addition | Origin::Start | Origin::Upkeep => "",
+        Origin::Addition | Origin::User | Origin::Controller | Origin::Start | Origin::Upkeep => "",
     }
 }

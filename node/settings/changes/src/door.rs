@@ -1,6 +1,9 @@
 //! The function that admits a change, and the value that it returns.
 
-use crate::{Change, ReadState, Refused, consent, effects::Effects, guards, warnings};
+use crate::{
+    Change, Guard, Origin, ReadState, Refused, consent, displacement, effects::Effects, guards,
+    owners, warnings,
+};
 use evergate_config::changes::{self, TableChange};
 use evergate_ike::{certificate::KnownCrls, policy::Policy};
 use evergate_model::UnixMillis;
@@ -66,7 +69,9 @@ pub fn admit(
     crls: KnownCrls,
     now: UnixMillis,
 ) -> Result<Admitted, Refused> {
-    let after = Arc::new(change.resulting());
+    guards::check_version(state, &change)?;
+    let (after, left_alone) = owners::resulting(state, &change)?;
+    let after = Arc::new(after);
     guards::check(state, &change, &after, now)?;
     let mut review = Review {
         changes: changes::between(&change.before, &after),
@@ -74,17 +79,24 @@ pub fn admit(
         losses: Vec::new(),
         loss_count: 0,
         effects: Vec::new(),
-        warnings: Vec::new(),
+        warnings: left_alone,
     };
     if change.origin.is_attended() && !review.changes.is_empty() {
-        let effects = Effects::of(state, (&change.before, &after), crls, now);
+        let effects = Effects::of(state, (&change.before, &after), crls.clone(), now);
+        if change.origin == Origin::Controller {
+            displacement::check(state, (&change, &review), &effects.losses, crls, now)?;
+        }
         state.read(|state| changes::count_sas(&mut review.changes, &change.before, state.sas()));
         let objection = consent::objection(&change, &review.changes, &effects.losses);
-        let objection = objection.or_else(|| change.idle_hook(&after));
-        review.warnings = state.read(|state| warnings::of(state, &change, &after));
+        let objection = objection.or_else(|| consent::revival(state, &change, &review.changes));
+        let objection = objection.map(|why| (Guard::Consent, why));
+        let objection = objection.or_else(|| Some((Guard::Hook, change.idle_hook(&after)?)));
+        let warnings = state.read(|state| warnings::of(state, &change, &after));
+        review.warnings.extend(warnings);
         effects.enter_into(&mut review, &change.before);
-        if let Some(why) = objection.filter(|_| !change.force) {
+        if let Some((guard, why)) = objection.filter(|_| !change.force) {
             return Err(Refused::Unforced {
+                guard,
                 why,
                 advice: consent::advice(change.origin),
                 review: Box::new(review),
@@ -93,9 +105,10 @@ pub fn admit(
     }
     let proposal = PolicyProposal {
         expected: change.version,
+        keeps_trial: change.keeps_trial(),
+        author: change.signature(),
         before: change.before,
         after,
-        author: change.author,
         confirm_within: change.confirm_within,
     };
     Ok(Admitted { proposal, review })

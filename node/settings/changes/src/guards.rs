@@ -1,13 +1,23 @@
 //! The guards of the door. A document may have only some tables, so these run on the whole policy
 //! that results.
 
-use crate::{Change, EVERYBODY, Origin, ReadState, Refused, added_faults, effects, faults};
+use crate::{Change, Origin, ReadState, Refused, added_faults, effects, faults, read::PIECE};
 use evergate_config::{profile_conflicts, unknown_group};
-use evergate_ike::policy::{Policy, groups_in};
+use evergate_ike::policy::{GatewayConfig, Policy, groups_in};
 use evergate_model::UnixMillis;
+use evergate_proto::EVERYBODY;
 use evergate_state::{MemberCapabilities, Refusal, State};
+use std::collections::HashMap;
 
-/// Runs all guards.
+/// Refuses a change of another version than the present one. That of a user is made by comparing
+/// the user's entry instead.
+pub(crate) fn check_version(state: &impl ReadState, change: &Change) -> Result<(), Refused> {
+    let (given, current) = (change.version, state.read(State::policy_version));
+    (given == current || change.origin == Origin::User)
+        .ok_or(Refusal::StalePolicy { given, current }.into())
+}
+
+/// Runs all guards on the policy that results.
 pub(crate) fn check(
     state: &impl ReadState,
     change: &Change,
@@ -15,12 +25,7 @@ pub(crate) fn check(
     now: UnixMillis,
 ) -> Result<(), Refused> {
     let before = &*change.before;
-    let current = state.read(State::policy_version);
-    if change.version != current {
-        let given = change.version;
-        return Err(Refusal::StalePolicy { given, current }.into());
-    }
-    check_interfaces(after)?;
+    check_interfaces(before, after)?;
     check_pools(before, after)?;
     let conflicts = profile_conflicts(after, after.algorithms);
     if let Some(conflict) = conflicts.into_iter().next() {
@@ -31,9 +36,9 @@ pub(crate) fn check(
         return Err(Refused::Exposed(name.to_owned()));
     }
     state.read(State::format_version).check_policy(after)?;
-    state.read(|state| check_sharing(state, after))?;
+    state.read(|state| check_sharing(state, before, after))?;
     match change.origin {
-        Origin::Edit | Origin::Addition | Origin::Document => {
+        Origin::Edit | Origin::Addition | Origin::Document | Origin::User | Origin::Controller => {
             check_paths(before, after)?;
             state.read(|state| check_groups(state, after))?;
         }
@@ -41,7 +46,9 @@ pub(crate) fn check(
         // These paths and groups have passed the door before.
         Origin::Rollback | Origin::Upkeep => {}
     }
+    check_addresses(state, before, after)?;
     let mut added = added_faults(before, after);
+    added.extend(faults::of_host_bits(&change.host_bits, before));
     if let Some(shadowed) = faults::shadowed(before, after).next()
         && let Some(fault) = added.iter_mut().find(|fault| **fault == shadowed)
         && let Some(loss) = effects::loss_without(state, (&change.before, after), EVERYBODY, now)
@@ -52,12 +59,15 @@ pub(crate) fn check(
 }
 
 /// Without its interface, nothing would keep a child's traffic from leaving in the clear.
-fn check_interfaces(policy: &Policy) -> Result<(), Refused> {
-    let is_missing = |name: &&String| policy.interfaces.iter().all(|i| i.name != **name);
-    for connection in policy.connections.representatives() {
+fn check_interfaces(before: &Policy, after: &Policy) -> Result<(), Refused> {
+    let lacks = |policy: &Policy, name: &String| policy.interfaces.iter().all(|i| i.name != *name);
+    for connection in after.connections.representatives() {
+        let is_as_before = || before.connection(&connection.name) == Some(connection);
+        let is_lost =
+            |name: &&String| lacks(after, name) && !(lacks(before, name) && is_as_before());
         let children = connection.children.iter();
         let mut named = children.filter_map(|child| child.interface.as_ref());
-        if let Some(interface) = named.find(is_missing) {
+        if let Some(interface) = named.find(is_lost) {
             return Err(Refused::NoInterface {
                 interface: interface.clone(),
                 connection: connection.name.clone(),
@@ -85,11 +95,18 @@ fn check_pools(before: &Policy, after: &Policy) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Refuses a shared gateway while a member's data plane cannot relay.
-fn check_sharing(state: &State, policy: &Policy) -> Result<(), Refused> {
+/// Refuses to share a gateway while a member's data plane cannot relay.
+fn check_sharing(state: &State, before: &Policy, after: &Policy) -> Result<(), Refused> {
     let mut members = state.members();
     let unable = members.find(|(_, m)| !m.capabilities.has(MemberCapabilities::RELAY));
-    match policy.gateways.iter().find(|g| g.shared).zip(unable) {
+    let is_new = |new: &&GatewayConfig| !before.gateway(new.id).is_some_and(|old| old.shared);
+    match after
+        .gateways
+        .iter()
+        .filter(|g| g.shared)
+        .find(is_new)
+        .zip(unable)
+    {
         Some((gateway, (member, _))) => Err(Refused::NoRelay {
             gateway: gateway.name.clone(),
             member: member.to_owned(),
@@ -108,6 +125,41 @@ fn check_paths(before: &Policy, after: &Policy) -> Result<(), Refused> {
         None => Ok(()),
         Some(uri) => Err(Refused::LocalPath(uri.clone())),
     }
+}
+
+/// Refuses a fixed address that another user has, in the policy or beside it. This is a courtesy:
+/// what keeps an address from being used twice is its lease (invariant 6).
+fn check_addresses(state: &impl ReadState, before: &Policy, after: &Policy) -> Result<(), Refused> {
+    let mut wanted = HashMap::new();
+    for (name, user) in after.users.difference(&before.users) {
+        let had = before.users.get(name).map_or(&[][..], |old| &old.addresses);
+        let new = user.addresses.iter().filter(|a| !had.contains(a));
+        wanted.extend(new.map(|address| (*address, name)));
+    }
+    let mut last: Option<String> = None;
+    while !wanted.is_empty() {
+        let piece = state.read(|state| {
+            let later = state.users_after(last.as_deref()).take(PIECE);
+            Vec::from_iter(later.map(|(name, user)| (name.clone(), user.addresses.clone())))
+        });
+        for (name, present) in &piece {
+            let kept = match after.users.get(name) {
+                Some(user) => &user.addresses,
+                None if before.users.contains_key(name) => continue,
+                None => present,
+            };
+            let is_taken = |address: &&_| wanted.get(*address).is_some_and(|by| *by != name);
+            if let Some(&address) = kept.iter().find(is_taken) {
+                let user = name.clone();
+                return Err(Refused::TakenAddress { address, user });
+            }
+        }
+        let Some((name, _)) = piece.into_iter().next_back() else {
+            break;
+        };
+        last = Some(name);
+    }
+    Ok(())
 }
 
 /// Refuses to give a user a group that nothing names, which is probably misspelt.

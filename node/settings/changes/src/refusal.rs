@@ -3,6 +3,49 @@
 use crate::{Fault, Review};
 use evergate_config::ProfileConflict;
 use evergate_state::{NotYet, Refusal};
+use std::net::IpAddr;
+
+listed! {
+    /// The guards of the door. Each is named after what it refuses.
+    pub enum Guard {
+        /// A change of a version that is no longer in force.
+        Version,
+        /// A change of the other owner's entry.
+        Owner,
+        /// A child without its interface.
+        Interface,
+        /// A connection without its pool.
+        Pool,
+        /// A connection outside the algorithm profile.
+        Algorithms,
+        /// A secret that a compromised member knows.
+        Exposure,
+        /// A setting that the cluster's format does not have yet.
+        Format,
+        /// A shared gateway at a member that cannot relay.
+        Relay,
+        /// A CRL at a path on one member.
+        LocalPath,
+        /// A group that nothing names.
+        Group,
+        /// A fixed address of another user.
+        TakenAddress,
+        /// A fixed address of a server.
+        ServerAddress,
+        /// Two entries that lead to one network.
+        Overlap,
+        /// A destination of a rule that can be read in two ways.
+        HostBits,
+        /// A rule that can match nothing.
+        VoidRule,
+        /// A rule that the rule `everybody` shadows.
+        ShadowedRule,
+        /// The end of tunnels that the change does not name, without force.
+        Consent,
+        /// A first hook that cannot run, without force.
+        Hook,
+    }
+}
 
 /// The reason why a change is not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -17,12 +60,49 @@ pub enum Refused {
     /// forced.
     #[error("{why}; nothing was changed{advice}")]
     Unforced {
+        /// The guard that asks for force.
+        guard: Guard,
         /// What needs force.
         why: String,
         /// How to force the change, if its entrance has a way.
         advice: &'static str,
         /// All effects, for a dry run.
         review: Box<Review>,
+    },
+    /// The operator changes an entry of the controller.
+    #[error(
+        "the {entry} belongs to the Kubernetes {object}: change it there{advice}; nothing was changed"
+    )]
+    Managed {
+        /// The entry in words.
+        entry: String,
+        /// The kind and the name of its object.
+        object: String,
+        /// What the operator may do instead, as the end of a sentence.
+        advice: &'static str,
+    },
+    /// A Kubernetes object takes the peer of another connection.
+    #[error(
+        "this would take the peer of connection {connection:?} ({reason}); add the annotation evergate.io/force=true to apply it anyway"
+    )]
+    Displaces {
+        /// The name of that connection.
+        connection: String,
+        /// Why that connection would lose its peer.
+        reason: String,
+    },
+    /// A rollback leads to a version that does not say who owns its entries.
+    #[error(
+        "that version is from before the Kubernetes controller adopted its entries, and would bring deleted objects back; nothing was changed"
+    )]
+    BeforeAdoption,
+    /// A user gets the fixed address of another.
+    #[error("{address} is the fixed address of user {user:?}")]
+    TakenAddress {
+        /// The address.
+        address: IpAddr,
+        /// The user who has it.
+        user: String,
     },
     /// The policy removes the interface of a child that stays.
     #[error(
@@ -78,4 +158,26 @@ pub enum Refused {
         /// The name of the member.
         member: String,
     },
+}
+
+impl Refused {
+    /// The guard that has refused the change, or the first one.
+    pub fn guard(&self) -> Option<Guard> {
+        Some(match self {
+            Self::State(_) => Guard::Version,
+            Self::Faults(all) => all.first()?.guard,
+            Self::Unforced { guard, .. } => *guard,
+            Self::Managed { .. } | Self::BeforeAdoption => Guard::Owner,
+            Self::Displaces { .. } => Guard::Consent,
+            Self::TakenAddress { .. } => Guard::TakenAddress,
+            Self::NoInterface { .. } => Guard::Interface,
+            Self::NoPool { .. } => Guard::Pool,
+            Self::NoGroup { .. } => Guard::Group,
+            Self::LocalPath(_) => Guard::LocalPath,
+            Self::Exposed(_) => Guard::Exposure,
+            Self::Algorithms(_) => Guard::Algorithms,
+            Self::NotYet(_) => Guard::Format,
+            Self::NoRelay { .. } => Guard::Relay,
+        })
+    }
 }

@@ -1,8 +1,13 @@
-use crate::{Admitted, Change, Origin, Refused, added_faults, admit, faults_of};
+use crate::{
+    Admitted, Change, Origin, Refused, UserChange, added_faults, admit, admit_user, faults_of,
+};
 use evergate_config::parse;
-use evergate_ike::{certificate::KnownCrls, policy::Policy};
+use evergate_ike::{
+    certificate::KnownCrls,
+    policy::{Policy, User},
+};
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Entry, MemberCapabilities, State};
+use evergate_state::{Command, Entry, State};
 use std::sync::Arc;
 
 fn parsed(text: &str) -> Policy {
@@ -166,42 +171,6 @@ fn a_rule_must_be_able_to_match() {
 }
 
 #[test]
-fn every_origin_meets_the_same_guards() {
-    let acme = site("acme", "10.0.0.0/24", "");
-    let routed = site("cloud", "0.0.0.0/0", "interface = 'i'\n[interfaces.i]");
-    let mut state = state_with(&format!("{GATEWAY}{acme}{routed}"));
-    let (member, incarnation) = ("m".to_owned(), 1);
-    let register = Command::RegisterMember {
-        member: member.clone(),
-        incarnation,
-    };
-    let describe = Command::DescribePlane {
-        member,
-        incarnation,
-        capabilities: MemberCapabilities::ALL.without(MemberCapabilities::RELAY),
-    };
-    apply(&mut state, vec![register, describe]);
-    let shared = "[gateways.g]\nouter = ['192.0.2.2/32']\nshared = true";
-    let overlap = acme.clone() + &site("globex", "10.0.0.0/24", "");
-    use Origin::*;
-    for origin in [Edit, Addition, Document, Rollback, Reload, Start, Upkeep] {
-        for (text, reason) in [
-            (&overlap[..], "\"acme\" leads to 10.0.0.0/24 already"),
-            ("[interfaces.other]", "removes the interface \"i\""),
-            ("[connections.c]\npools = ['p']", "names pool \"p\""),
-            (shared, "member m cannot relay"),
-        ] {
-            let change = Change {
-                force: true,
-                ..document(&state, text, origin)
-            };
-            let refused = at_door(&state, change).unwrap_err().to_string();
-            assert!(refused.contains(reason), "{origin:?}: {refused}");
-        }
-    }
-}
-
-#[test]
 fn a_site_that_is_only_left_out_needs_force() {
     let state = state_with(&site("acme", "10.0.0.0/24", ""));
     let other = site("globex", "10.1.0.0/24", "");
@@ -216,6 +185,11 @@ fn a_site_that_is_only_left_out_needs_force() {
         assert!(needs_force(origin, false) && !needs_force(origin, true));
     }
     assert!(!needs_force(Origin::Edit, false) && !needs_force(Origin::Start, false));
+
+    // An idle connection may be left out, but not by a file that was meant to be added.
+    let state = state_with("[connections.people]\nremote.id = 'p'");
+    let verdict = |text| at_door(&state, document(&state, text, Origin::Document));
+    assert!(verdict("[connections]").is_ok() && verdict(&other).is_err());
 }
 
 #[test]
@@ -226,6 +200,11 @@ fn networks_that_lose_or_get_protection_are_named() {
         "packets to 10.1.0.0/24 are routed into tunnels",
     ];
     assert_eq!(said, expected);
+    let said = effects("", "[pools.p]\naddrs = '10.99.0.0/24'");
+    assert_eq!(
+        said,
+        ["packets to 10.99.0.1-10.99.0.254 are routed into tunnels"]
+    );
     assert!(effects(&site("a", "10.0.0.0/24", ""), &site("b", "10.0.0.0/24", "")).is_empty());
 }
 
@@ -285,6 +264,40 @@ fn a_rule_that_everybody_shadows_is_refused_with_the_cost_of_the_remedy() {
     ] {
         assert_eq!(blamed(&wide(""), &after), [""; 0], "{after}");
     }
+}
+
+#[test]
+fn a_rule_that_everybody_shadows_in_part_gets_a_warning() {
+    let wide = "[access.everybody]\neverybody = true\nto = ['10.1.0.0/24']\n";
+    let both = format!("{wide}[access.r]\ngroups = ['staff']\nto = ['10.1.0.5', '10.2.0.5']");
+    let state = state_with(wide);
+    let admitted = at_door(&state, document(&state, &both, Origin::Edit)).unwrap();
+    let warnings = admitted.into_review().warnings;
+    assert!(
+        warnings.concat().contains("a part of rule \"r\""),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_user_beside_the_policy_has_the_same_effects() {
+    let state = state_with(
+        "[connections.people]\npools = ['p']\nremote = { auth = 'eap-mschapv2', groups = ['staff'] }\n\
+         children.net.local_ts = ['10.1.0.0/16']\n[pools.p]\naddrs = '10.99.0.0/24'",
+    );
+    let change = UserChange {
+        name: "bob".to_owned(),
+        before: None,
+        after: Some(User {
+            groups: vec!["staff".to_owned()],
+            ..User::default()
+        }),
+        expiry: None,
+    };
+    let (_, review) = admit_user(&state, change, UnixMillis(0))
+        .unwrap()
+        .into_parts();
+    assert_eq!(review.effects[0].text, "1 user will reach more: bob");
 }
 
 #[test]

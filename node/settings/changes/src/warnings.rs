@@ -1,6 +1,6 @@
 //! Consequences of a change that are probably unintended, but no reason to refuse it.
 
-use crate::Change;
+use crate::{Change, Origin, faults};
 use evergate_config::review;
 use evergate_ike::policy::{AccessShift, Policy, User};
 use evergate_state::{Bar, State};
@@ -16,9 +16,12 @@ pub(crate) fn of(state: &State, change: &Change, after: &Policy) -> Vec<String> 
     all.extend(returning(state, after));
     all.extend(review::widenings(&change.before, after));
     all.extend(review::confinements(&change.before, after));
+    all.extend(faults::partly_shadowed(&change.before, after));
     let idle_hook = change.idle_hook(after).filter(|_| change.force);
     all.extend(idle_hook.map(|why| format!("warning: {why}")));
-    if change.confirm_within.is_none() && state.policy_trial().is_some() {
+    let confirms =
+        change.confirm_within.is_none() && !change.keeps_trial() && change.origin != Origin::User;
+    if confirms && state.policy_trial().is_some() {
         all.push("warning: this change also confirms the one before it".to_owned());
     }
     all

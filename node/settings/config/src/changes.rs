@@ -35,6 +35,14 @@ pub struct TableChange {
     pub ike_sas: u32,
 }
 
+impl TableChange {
+    /// The table whose order this changes, if it does.
+    pub fn reordered(&self) -> Option<PolicyTable> {
+        let key = self.table.strip_prefix("order of [")?.strip_suffix(']')?;
+        key.parse().ok()
+    }
+}
+
 /// The kind of change to a part of a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
@@ -96,6 +104,14 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
                 "",
             );
         }
+    }
+    if all.is_empty() && before.managed != after.managed {
+        all.push(TableChange {
+            kind: ChangeKind::Changed,
+            table: "owners of entries".to_owned(),
+            name: String::new(),
+            ike_sas: 0,
+        });
     }
     all
 }

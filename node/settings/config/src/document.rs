@@ -7,7 +7,7 @@ use crate::{
     schema::{Named, Shape, TableSchema, table},
     sources::INCLUDE,
     tables::{
-        access::{AccessTable, QuotaTable},
+        access::{AccessTable, HostBits, QuotaTable},
         acme::AcmeTable,
         admin::{AdminConfig, AdminTable},
         alerts::AlertsTable,
@@ -34,10 +34,7 @@ use crate::{
     templates::{INHERIT, TEMPLATES},
     validator::Validator,
 };
-use evergate_ike::{
-    policy::{AccessPolicy, Policy, groups_in},
-    proposal::AlgorithmProfile,
-};
+use evergate_ike::policy::{AccessPolicy, Policy, groups_in};
 use std::{path::PathBuf, time::Duration};
 use toml::{Spanned, toml};
 
@@ -167,6 +164,8 @@ pub struct Config {
     pub present_tables: PresentTables,
     /// Settings that are valid but probably unintended, judging by the document alone.
     pub warnings: Vec<Problem>,
+    /// The destinations of rules that are written with host bits. They are among the warnings too.
+    pub host_bits: Vec<HostBits>,
     /// The number of `stored:` references in the document.
     pub reference_count: usize,
     /// Source locations of the document's tables.
@@ -245,13 +244,11 @@ impl Validator<'_> {
             ppks,
             private_keys,
             acme,
-            former_authorities: Vec::new(),
             authorities,
             pools,
             interfaces,
             retransmit: retransmit.unwrap_or_default(),
             alerts: file.alerts.map(|t| self.alerts(t)).unwrap_or_default(),
-            algorithms: AlgorithmProfile::None,
             gateways,
             users: users.into_iter().collect(),
             access: AccessPolicy {
@@ -260,6 +257,7 @@ impl Validator<'_> {
                 portal: file.portal.and_then(|table| self.portal(table)),
                 providers: self.providers(file.oidc),
             },
+            ..Policy::default()
         };
         radius::name_only_group(&mut policy);
         self.algorithms(file.algorithms, &mut policy);
@@ -290,6 +288,7 @@ impl Validator<'_> {
             policy,
             present_tables,
             warnings: self.problems,
+            host_bits: self.host_bits,
             reference_count: self.reference_count,
             locations: TableLocations(self.names.into_iter().map(locate).collect()),
         })

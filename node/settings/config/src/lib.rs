@@ -57,7 +57,9 @@ mod values;
 pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
 pub use files::NamedFiles;
-pub use policy_tables::{PolicyTable, PresentTables, UnknownTable, export_connection};
+pub use policy_tables::{
+    PolicyTable, PresentTables, UnknownTable, export_connection, keep_entries,
+};
 pub use private_key::{PrivateKeyError, bundled_certificates, read_private_key};
 pub use problem::{Problem, Severity, TableLocations, TableRef, locate, render};
 pub use secret_file::secret_file_contents;
@@ -65,6 +67,7 @@ pub use sources::{IncludedFile, Sources};
 pub use stamps::FileStamps;
 pub use stored::is_reference;
 pub use tables::{
+    access::HostBits,
     admin::AdminConfig,
     algorithms::{ProfileConflict, profile_conflicts},
     authentication::own_ipseckey_records,
@@ -274,6 +277,7 @@ fn parse_from(
         bundles: BTreeMap::new(),
         private_files: map.included_paths(),
         has_unusable_key: false,
+        host_bits: Vec::new(),
         plane: plane.or_else(|| file.member.as_ref().map(|_| DataplaneTable::default())),
         clustered: file.cluster.is_some(),
         is_of_member: file.member.is_some(),

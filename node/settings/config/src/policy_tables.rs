@@ -21,7 +21,7 @@ use std::{collections::BTreeSet, str::FromStr};
 macro_rules! policy_tables {
     ($($variant:ident = $key:literal, $noun:literal;)*) => {
         /// A table of the policy.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum PolicyTable {
             $(#[doc = concat!("`[", $key, "]`.")] $variant,)*
         }
@@ -128,7 +128,7 @@ impl PolicyTable {
                 $all.iter().map(|it| (&it.name[..], Entry::$variant(it)))
             };
         }
-        // The former authorities are derived from earlier versions, and are in no document.
+        // No document has the former authorities, or says who owns an entry.
         let Policy {
             connections,
             secrets,
@@ -137,6 +137,7 @@ impl PolicyTable {
             acme,
             authorities,
             former_authorities: _,
+            managed: _,
             alerts,
             algorithms,
             pools,
@@ -360,6 +361,11 @@ impl PresentTables {
         Self::matching(|_| true)
     }
 
+    /// These tables.
+    pub fn of(tables: &[PolicyTable]) -> Self {
+        Self(tables.iter().copied().collect())
+    }
+
     /// The tables whose names in a file satisfy a condition.
     pub(crate) fn matching(is_present: impl Fn(&str) -> bool) -> Self {
         let all = PolicyTable::ALL.iter().copied();
@@ -370,7 +376,7 @@ impl PresentTables {
         self.0.contains(&table)
     }
 
-    /// Merges a document into the current policy, whose revocations stay.
+    /// Merges a document into the current policy, whose revocations and owners stay.
     pub fn merge(&self, given: &Policy, present: &Policy) -> Policy {
         let source = |table| if self.contains(table) { given } else { present };
         let mut merged = Policy {
@@ -384,6 +390,7 @@ impl PresentTables {
             radius: source(PolicyTable::Radius).radius.clone(),
             authorities: source(PolicyTable::Authorities).authorities.clone(),
             former_authorities: Vec::new(),
+            managed: present.managed.clone(),
             alerts: source(PolicyTable::Alerts).alerts.clone(),
             algorithms: source(PolicyTable::Algorithms).algorithms,
             acme: source(PolicyTable::Acme).acme.clone(),
@@ -402,6 +409,30 @@ impl PresentTables {
         merged.keep_revocations(present);
         merged
     }
+}
+
+/// A new policy in which the entries that `is_kept` selects are those of the `present` one.
+pub fn keep_entries(
+    new: &Policy,
+    present: &Policy,
+    is_kept: impl Fn(PolicyTable, &str) -> bool,
+) -> Policy {
+    let profile = match is_kept(PolicyTable::Algorithms, "") {
+        true => present.algorithms,
+        false => new.algorithms,
+    };
+    // The connections of each side are narrowed to that side's profile so far.
+    let [mut merged, kept] = [new, present].map(|policy| {
+        let mut policy = policy.clone();
+        let former = std::mem::replace(&mut policy.algorithms, profile);
+        algorithms::narrow_connections(&mut policy, former);
+        policy
+    });
+    merged.take_entries(&kept, |table, name| {
+        let mut all = PolicyTable::ALL.iter();
+        all.any(|own| own.key() == table && is_kept(*own, name))
+    });
+    PresentTables::all().merge(&merged, present)
 }
 
 #[cfg(test)]

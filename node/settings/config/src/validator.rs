@@ -30,6 +30,7 @@ pub(crate) struct Validator<'a> {
     pub(crate) private_files: Vec<PathBuf>,
     /// Whether a private key was refused. Its certificate is then not reported for lacking a key.
     pub(crate) has_unusable_key: bool,
+    pub(crate) host_bits: Vec<crate::HostBits>,
     /// The data plane of the member that the file belongs to.
     pub(crate) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.

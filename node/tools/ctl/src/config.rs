@@ -212,6 +212,7 @@ pub(super) async fn send(
         contents: contents.to_vec(),
     });
     let request = ApplyConfigRequest {
+        managed: Vec::new(),
         toml: sources.main,
         included: included.collect(),
         files: files.collect(),

@@ -158,8 +158,12 @@ fn text_of(resource: &Resource) -> &str {
 
 fn as_toml(kind: PolicyTable, resource: &Resource) -> String {
     let Resource { name, version, .. } = resource;
+    let owner = match &resource.managed_by[..] {
+        "" => String::new(),
+        object => format!(", defined by the Kubernetes {object}"),
+    };
     format!(
-        "# {} {name:?} in version {version} of the policy\n{}",
+        "# {} {name:?} in version {version} of the policy{owner}\n{}",
         kind.noun(),
         text_of(resource)
     )
@@ -171,11 +175,20 @@ fn as_json(resource: &Resource) -> String {
         kind,
         name,
         version,
-        ..
+        managed_by,
+        held_down,
+        settings: _,
     } = resource;
-    let [kind, name] = [kind, name].map(|text| serde_json::Value::from(&text[..]));
+    let [kind, name, object] =
+        [kind, name, managed_by].map(|text| serde_json::Value::from(&text[..]));
+    let owner = match managed_by.is_empty() {
+        true => String::new(),
+        false => format!(",\"managed_by\":{object},\"held_down\":{held_down}"),
+    };
     let settings = text_of(resource);
-    format!("{{\"kind\":{kind},\"name\":{name},\"version\":{version},\"settings\":{settings}}}\n")
+    format!(
+        "{{\"kind\":{kind},\"name\":{name},\"version\":{version}{owner},\"settings\":{settings}}}\n"
+    )
 }
 
 async fn get(

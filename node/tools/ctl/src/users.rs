@@ -5,6 +5,7 @@ use super::{
     error::CtlError,
     error_message,
     listed::{collect, listed, moment, parse_moment},
+    losses,
     people::{self, PersonCommand},
     timed,
 };
@@ -271,8 +272,9 @@ fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
     } else {
         String::new()
     };
-    let line = format!("user {name} {what}{note}\n");
-    arguments.show(user, line)
+    let effects = user.applied.iter().map(|done| losses::text(done, false));
+    let lines = format!("user {name} {what}{note}\n") + &String::from_iter(effects);
+    arguments.show(user, lines)
 }
 
 fn state(user: &User) -> &'static str {

@@ -1,92 +1,36 @@
-//! Merges fragments into the best valid policy document.
-//!
-//! One faulty object must not hold up the others, and a faulty edit must not take a connection
-//! away. A source therefore offers versions, newest first, and gets the first that is valid.
+//! The document that the controller applies, and the way from a problem in it to its source.
 
-use super::{
-    fragment::{Fragment, FragmentError, SecretFile, tables},
-    users::Sites,
-};
-use evergate_config::Severity;
+use super::fragment::{Fragment, tables};
+use evergate_config::{PolicyTable, Severity, edit::parse_key, parse_local};
 use evergate_ike::policy::{Policy, TunnelInterface};
 use evergate_ike::protected_prefixes::ProtectedPrefixes;
 use evergate_proto::admin::NamedFile;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    path::Path,
-};
+use std::{collections::BTreeSet, net::IpAddr, path::Path};
 use toml::Value;
 
 /// The kernel's main routing table.
 const MAIN_TABLE: u32 = 254;
 
-/// The candidate contribution of one source.
-pub(super) struct Offer {
-    /// The source's versions, newest first.
-    pub(super) versions: Vec<Result<Fragment, FragmentError>>,
-    /// Whether no policy may be applied without the source, because its earlier version is unknown.
-    pub(super) essential: bool,
-}
-
-/// The environment that a document is validated against.
-pub(super) struct ValidationContext<'a> {
-    /// The directory that the paths of the document's files start from.
-    pub(super) directory: &'a Path,
-    /// The files that are not there, with the reason.
-    pub(super) missing: &'a BTreeMap<SecretFile, String>,
-    /// The addresses of the API server.
-    pub(super) api_addresses: &'a [IpAddr],
-    /// The versions that the member has refused, with its reasons.
-    pub(super) refused: &'a Refusals,
-}
-
-/// The reason why a source's newest version is not in force.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rejection {
-    pub(super) reason: String,
-    /// Whether an earlier version is in force.
-    pub(super) fell_back: bool,
-    /// Whether the version in force is that of a disabled user.
-    pub(super) disables: bool,
-}
-
-/// Reasons by the index of a source, and that of one of its versions.
-pub(super) type Refusals = BTreeMap<(usize, usize), String>;
-
-/// Problems by the index of their source.
-type Problems = BTreeMap<usize, String>;
-
-/// A valid policy.
-pub(super) struct Merged {
-    pub(super) document: Document,
-    #[cfg_attr(
-        not(test),
-        allow(dead_code, reason = "the member parses the document itself")
-    )]
-    pub(super) policy: Policy,
-    /// By the index of the source.
-    pub(super) rejections: BTreeMap<usize, Rejection>,
-    /// The version that the document has of each source.
-    chosen: Vec<usize>,
-}
-
-impl Merged {
-    /// The versions that the member blames in the lines of its refusal. Only the member knows which
-    /// faults the policy in force has already, and so which entry adds one.
-    pub(super) fn blamed_in(&self, refusal: &str) -> Refusals {
-        let errors = refusal.lines();
-        let errors = errors.filter_map(|line| self.document.attribute_problem(line, "error"));
-        let blamed = errors.map(|(source, why)| ((source, self.chosen[source]), why));
-        blamed.collect()
-    }
-}
-
-/// An essential source is invalid.
-#[derive(Debug)]
-pub(super) struct Blocked {
+/// A problem, and the entry that it is about.
+#[derive(Clone, Debug)]
+pub(super) struct Blame {
     pub(super) source: usize,
+    /// Empty if the problem is about the source as a whole.
+    pub(super) table: &'static str,
+    pub(super) name: String,
     pub(super) reason: String,
+}
+
+impl Blame {
+    /// A problem of a source as a whole.
+    pub(super) fn whole(source: usize, reason: String) -> Self {
+        Self {
+            source,
+            table: "",
+            name: String::new(),
+            reason,
+        }
+    }
 }
 
 /// The location of an entry in the document.
@@ -97,14 +41,25 @@ struct Place {
     name: String,
 }
 
-/// A policy as text. It has every table, so what no source defines is removed.
+impl Place {
+    fn blame(&self, message: &str) -> Blame {
+        Blame {
+            source: self.source,
+            table: self.table,
+            name: self.name.clone(),
+            reason: format!("{}.{}: {message}", self.table, self.name),
+        }
+    }
+}
+
+/// A policy as text. It has every table, so a managed entry that no source defines is removed.
 pub(super) struct Document {
     pub(super) text: String,
     places: Vec<Place>,
 }
 
 impl Document {
-    fn new(fragments: &[(usize, &Fragment)]) -> Self {
+    pub(super) fn new(fragments: &[(usize, &Fragment)]) -> Self {
         let mut text = String::new();
         let mut places = Vec::new();
         let mut line = 1;
@@ -115,7 +70,13 @@ impl Document {
             let mut header = Some(line);
             text += &format!("[{table}]\n");
             line += 1;
-            for &(source, fragment) in fragments {
+            // Of two pools or fixed addresses that overlap, the later is refused. That must not be
+            // the one in force.
+            let mut fragments = fragments.to_vec();
+            if matches!(table, "pools" | "users") {
+                fragments.sort_by_key(|(_, fragment)| !fragment.is_accepted);
+            }
+            for (source, fragment) in fragments {
                 for entry in fragment.entries.iter().filter(|e| e.table == table) {
                     let name = entry.name.clone();
                     let value = fragment.value_of(entry, &named);
@@ -139,58 +100,63 @@ impl Document {
         self.places.get(after.saturating_sub(1))
     }
 
-    /// The source of a line, and a message about that line with the name of its entry.
-    fn attribute(&self, line: usize, message: &str) -> Option<(usize, String)> {
-        let Place {
-            source,
-            table,
-            name,
-            ..
-        } = self.place(line)?;
-        Some((*source, format!("{table}.{name}: {message}")))
-    }
-
-    /// The same for a problem of this severity, in the member's form `LINE:COLUMN: SEVERITY: TEXT`.
-    pub(super) fn attribute_problem(
-        &self,
-        problem: &str,
-        severity: &str,
-    ) -> Option<(usize, String)> {
+    /// A problem of this severity, in the member's form `LINE:COLUMN: SEVERITY: TEXT`.
+    pub(super) fn attribute(&self, problem: &str, severity: &str) -> Option<Blame> {
         let (place, text) = problem.split_once(&format!(": {severity}: "))?;
-        self.attribute(place.split_once(':')?.0.parse().ok()?, text)
+        let line = place.split_once(':')?.0.parse().ok()?;
+        Some(self.place(line)?.blame(text))
     }
 
-    /// The files that the document names, which a member does not read itself. It has been
-    /// validated.
-    pub(super) fn files(&self, directory: &Path) -> Vec<NamedFile> {
-        let parsed = evergate_config::parse_local(&self.text.clone().into(), directory);
-        let files = parsed.into_iter().flat_map(|(_, files)| files);
-        let files = files.map(|(path, contents)| NamedFile {
-            path: path.display().to_string(),
-            contents: contents.to_vec(),
-        });
-        files.collect()
+    /// A problem in the member's form `TABLE.NAME.KEY: TEXT`.
+    fn attribute_by_key(&self, problem: &str) -> Option<Blame> {
+        let (key, text) = problem.split_once(": ")?;
+        let [table, name, ..] = &parse_key(key)?[..] else {
+            return None;
+        };
+        let has_names = table.parse::<PolicyTable>().ok()?.has_names();
+        let mut of_table = self.places.iter().filter(|place| place.table == table);
+        let place = of_table.find(|place| !has_names || place.name == *name)?;
+        Some(place.blame(text))
     }
 
-    /// Validates the document as a member will. Only the first table with errors is blamed, because
-    /// those of later tables may follow from them.
-    fn validate(&self, directory: &Path) -> Result<Policy, Problems> {
-        let mut errors = match evergate_config::parse(&self.text, directory) {
-            Ok(config) => return Ok(config.policy),
+    /// The entries that the member blames in the lines of its refusal. Only the member knows the
+    /// operator's entries, and which faults the policy in force has already.
+    pub(super) fn blamed_in(&self, refusal: &str) -> Vec<Blame> {
+        let blame = |line| {
+            self.attribute(line, "error")
+                .or_else(|| self.attribute_by_key(line))
+        };
+        refusal.lines().filter_map(blame).collect()
+    }
+
+    /// Validates the document as a member will, and reads the files that it names. Only the first
+    /// table with errors is blamed, because those of later tables may follow from them.
+    pub(super) fn validate(
+        &self,
+        directory: &Path,
+    ) -> Result<(Policy, Vec<NamedFile>), Vec<Blame>> {
+        let mut errors = match parse_local(&self.text.clone().into(), directory) {
+            Ok((config, files)) => {
+                let files = files.into_iter().map(|(path, contents)| NamedFile {
+                    path: path.display().to_string(),
+                    contents: contents.to_vec(),
+                });
+                return Ok((config.policy, files.collect()));
+            }
             Err(problems) => problems,
         };
         errors.retain(|problem| problem.severity == Severity::Error);
-        let table = |line| self.place(line).map(|place| place.table);
-        let first = errors.first().and_then(|error| table(error.line));
-        let errors = errors.iter().filter(|error| table(error.line) == first);
-        let blamed = errors.filter_map(|error| self.attribute(error.line, &error.message));
-        // In reverse, so that a source's first error is the one that stays.
-        Err(blamed.rev().collect())
+        let blames = errors.iter();
+        let mut blames =
+            Vec::from_iter(blames.filter_map(|e| Some(self.place(e.line)?.blame(&e.message))));
+        let first = blames.first().map(|blame| blame.table);
+        blames.retain(|blame| Some(blame.table) == first);
+        Err(blames)
     }
 
     /// Refuses entries that route the API server into a tunnel. Their deletion would never be seen,
     /// and on the host's network the kubelet would be cut off too.
-    fn leaves_reachable(&self, policy: &Policy, api: IpAddr) -> Result<(), Problems> {
+    pub(super) fn leaves_reachable(&self, policy: &Policy, api: IpAddr) -> Result<(), Vec<Blame>> {
         let takes = |i: &&TunnelInterface| {
             let mut networks = i.routes.iter().chain(&i.blackholes).chain(&i.addresses);
             i.table == MAIN_TABLE && networks.any(|net| net.contains(&api))
@@ -198,12 +164,12 @@ impl Document {
         if let Some(interface) = policy.interfaces.iter().find(takes) {
             let name = &interface.name;
             let reason = format!(
-                "interfaces.{name}: the interface would take the route to the Kubernetes API \
-                 server ({api}), expected narrower networks, or another table"
+                "the interface would take the route to the Kubernetes API server ({api}), \
+                 expected narrower networks, or another table"
             );
             let places = self.places.iter();
             let its = places.filter(|place| place.table == "interfaces" && place.name == *name);
-            return Err(its.map(|place| (place.source, reason.clone())).collect());
+            return Err(its.map(|place| place.blame(&reason)).collect());
         }
         if !ProtectedPrefixes::of(policy).has(api.into()) {
             return Ok(());
@@ -232,114 +198,12 @@ impl Document {
             }
             ProtectedPrefixes::of(&alone).has(api.into())
         };
-        let blame = |place: &Place| {
-            let reason = format!(
-                "{}.{}: the entry would route the Kubernetes API server ({api}) into a tunnel, \
-                 expected narrower remote networks and pools, or a child with mode = \"pass\" \
-                 for the cluster's networks",
-                place.table, place.name
-            );
-            (place.source, reason)
-        };
-        Err(self.places.iter().filter(covers).map(blame).collect())
-    }
-}
-
-/// Merges the offers. Among entries of the same name, that of the earlier offer wins.
-pub(super) fn merge(
-    offers: &[&Offer],
-    validation_context: &ValidationContext<'_>,
-) -> Result<Merged, Blocked> {
-    let mut chosen = vec![0; offers.len()];
-    let mut rejections = BTreeMap::<usize, Rejection>::new();
-    loop {
-        let problems = match attempt(offers, &chosen, validation_context) {
-            Ok((document, policy)) => {
-                return Ok(Merged {
-                    document,
-                    policy,
-                    rejections,
-                    chosen,
-                });
-            }
-            Err(problems) => problems,
-        };
-        if problems.is_empty() {
-            let reason = "the policy is invalid as a whole".to_owned();
-            return Err(Blocked { source: 0, reason });
-        }
-        for (source, reason) in problems {
-            if offers[source].essential {
-                return Err(Blocked { source, reason });
-            }
-            chosen[source] += 1;
-            let next = offers[source].versions.get(chosen[source]);
-            let first = rejections.remove(&source);
-            let rejection = Rejection {
-                reason: first.map_or(reason, |first| first.reason),
-                fell_back: next.is_some(),
-                disables: matches!(next, Some(Ok(fragment)) if fragment.disables()),
-            };
-            rejections.insert(source, rejection);
-        }
-    }
-}
-
-fn attempt(
-    offers: &[&Offer],
-    chosen: &[usize],
-    validation_context: &ValidationContext<'_>,
-) -> Result<(Document, Policy), Problems> {
-    let mut fragments = Vec::new();
-    let mut problems = Problems::new();
-    let mut names = BTreeSet::new();
-    for (source, offer) in offers.iter().enumerate() {
-        let problem = match offer.versions.get(chosen[source]) {
-            None => None,
-            Some(Err(error)) => Some(error.to_string()),
-            Some(Ok(fragment)) => {
-                fragments.push((source, fragment));
-                let missing = fragment
-                    .files
-                    .iter()
-                    .find_map(|f| validation_context.missing.get(f));
-                let mut entries = fragment.entries.iter();
-                let twice = entries.find(|entry| !names.insert((entry.table, &entry.name)));
-                let twice = twice.map(|e| format!("another object defines {}.{}", e.table, e.name));
-                let refused = validation_context.refused.get(&(source, chosen[source]));
-                missing.or(refused).cloned().or(twice)
-            }
-        };
-        problems.extend(problem.map(|problem| (source, problem)));
-    }
-    if !problems.is_empty() {
-        return Err(problems);
-    }
-    let document = Document::new(&fragments);
-    let policy = document.validate(validation_context.directory)?;
-    for address in validation_context.api_addresses {
-        document.leaves_reachable(&policy, *address)?;
-    }
-    spares_sites(&fragments, &policy)?;
-    Ok((document, policy))
-}
-
-/// Refuses users who have the identity of a gateway or a site.
-fn spares_sites(fragments: &[(usize, &Fragment)], policy: &Policy) -> Result<(), Problems> {
-    let users = fragments.iter().filter(|(_, f)| f.user.is_some());
-    let entries = users.clone().flat_map(|(_, fragment)| &fragment.entries);
-    let keys = entries.filter(|entry| entry.table == "secrets");
-    let sites = Sites::of(policy, &keys.map(|entry| entry.name.as_str()).collect());
-    let blame = |&(source, fragment): &(usize, &Fragment)| {
-        let id = fragment.user.as_ref().filter(|id| sites.contains(id))?;
         let reason = format!(
-            "{id} is the identity of a site or a gateway, expected that of a user; a site's key is the psk of its connection"
+            "the entry would route the Kubernetes API server ({api}) into a tunnel, expected \
+             narrower remote networks and pools, or a child with mode = \"pass\" for the cluster's \
+             networks"
         );
-        Some((source, reason))
-    };
-    let problems: Problems = users.filter_map(blame).collect();
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(problems),
+        let covering = self.places.iter().filter(covers);
+        Err(covering.map(|place| place.blame(&reason)).collect())
     }
 }

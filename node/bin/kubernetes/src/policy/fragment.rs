@@ -7,7 +7,7 @@ use crate::resources::{
 use evergate_config::{PolicyTable, SyntaxError, TEMPLATES, parse_table};
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::name_of,
+    policy::{name_of, user_name},
 };
 use serde_json::json;
 use std::{collections::BTreeSet, fmt};
@@ -90,6 +90,43 @@ pub(super) struct Entry {
     pub(super) value: Value,
 }
 
+impl Entry {
+    /// The table and the name by which the member knows the entry.
+    pub(super) fn key(&self) -> (&'static str, String) {
+        let of_user = user_name(&self.name).filter(|_| self.table == "users");
+        (self.table, of_user.unwrap_or_else(|| self.name.clone()))
+    }
+
+    /// Whether the entry decides by itself who may log in. A private key is renewed only together
+    /// with the connection that has its certificate.
+    pub(super) fn is_credential(&self) -> bool {
+        matches!(self.table, "secrets" | "ppks" | "authorities" | "users")
+            && self.value.get("file").is_none()
+    }
+
+    /// The groups that the entry has, if it is a user.
+    pub(super) fn groups_of_user(&self) -> impl Iterator<Item = String> {
+        let groups = groups_in(&self.value).into_iter();
+        groups.filter(|_| self.table == "users").map(str::to_owned)
+    }
+
+    pub(super) fn is_disabled(&self) -> bool {
+        self.value.get("disabled") == Some(&Value::Boolean(true))
+    }
+
+    /// The paths of the files that the entry names.
+    fn paths(&self) -> Vec<&str> {
+        // A template has the keys of a connection, or those of a child, which names no file.
+        let kind = self.table.parse().unwrap_or(PolicyTable::Connections);
+        kind.entry_shape().files_in(&self.value)
+    }
+
+    /// The keys of Secrets that the entry names.
+    pub(super) fn files(&self) -> impl Iterator<Item = SecretFile> {
+        self.paths().into_iter().filter_map(SecretFile::parse)
+    }
+}
+
 /// Entries of the policy, and the files that they refer to.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Fragment {
@@ -99,6 +136,8 @@ pub(super) struct Fragment {
     pub(super) user: Option<Identity>,
     /// The groups with which that user was accepted before, and which are therefore not misspelt.
     pub(super) accepted_groups: Vec<String>,
+    /// Whether the fragment is the version of a resource that was accepted last.
+    pub(super) is_accepted: bool,
 }
 
 impl Fragment {
@@ -193,8 +232,7 @@ impl Fragment {
 
     /// Whether the fragment is made of a `VpnUser`, and disables it.
     pub(super) fn disables(&self) -> bool {
-        let is_disabled = |e: &Entry| e.value.get("disabled") == Some(&Value::Boolean(true));
-        self.user.is_some() && self.entries.iter().any(is_disabled)
+        self.user.is_some() && self.entries.iter().any(Entry::is_disabled)
     }
 
     /// The groups that the fragment's connections, templates, pools, rules and quotas name.
@@ -222,13 +260,12 @@ impl Fragment {
         value: impl Into<Value>,
     ) -> Result<(), FragmentError> {
         let value = value.into();
-        // A template has the keys of a connection, or those of a child, which names no file.
-        let kind = table.parse().unwrap_or(PolicyTable::Connections);
-        for path in kind.entry_shape().files_in(&value) {
+        let entry = Entry { table, name, value };
+        for path in entry.paths() {
             let file = SecretFile::parse(path).ok_or_else(|| FragmentError::Path(path.to_owned()));
             self.files.insert(file?);
         }
-        self.entries.push(Entry { table, name, value });
+        self.entries.push(entry);
         Ok(())
     }
 }

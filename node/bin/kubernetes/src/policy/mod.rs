@@ -1,13 +1,19 @@
 //! The replicated policy follows ConfigMaps and custom resources.
 //!
 //! The leader's controller reads the [sources](source) and their [Secrets](secrets), adds the
-//! gateways' [siblings], merges all into one [document], and applies that as `evergate ctl config
-//! apply` does. It then counts the [tunnels] of each object, and writes its [status].
+//! gateways' [siblings], and [merges](merge) all into one [document]. Once it has
+//! [settled](mod@settle) that with the member, it counts the [tunnels] of each object, and writes
+//! its [status].
 
 mod document;
 mod fragment;
+mod in_force;
+mod merge;
 mod secrets;
+mod settle;
 mod siblings;
+#[cfg(test)]
+mod side_by_side;
 mod source;
 mod status;
 #[cfg(test)]
@@ -22,23 +28,28 @@ use crate::{
     member::{LocalMember, leads, within},
     resources::{VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
-use document::{Blocked, Merged, Refusals, Rejection, ValidationContext};
 use evergate_catalog::log;
-use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse};
+use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse, GetStatusResponse};
 use futures::FutureExt;
+use in_force::InForce;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::runtime::watcher;
+use merge::{Inputs, Merged, Rejection, ValidationContext};
 use prometheus_client::metrics::gauge::Gauge;
 use secrets::Secrets;
+use settle::{Applier, settle};
 use source::{Kind, Source};
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep},
 };
 use tonic::Code;
 use tunnels::Tunnels;
-use users::Admitted;
 use verdict::Verdict;
 
 /// The pause between rounds. Changes that come together are applied together.
@@ -71,8 +82,21 @@ struct Decision {
     /// The version of the replicated policy afterwards. A different version means that another
     /// client has applied a policy.
     version: u64,
+    /// The version of the replicated format. A later one lets the controller adopt its entries.
+    format: u32,
+    /// Whether a trial is pending. What it has removed is spoken for until it is confirmed.
+    has_trial: bool,
+    /// The name of each source's object.
+    objects: Vec<String>,
     /// By the index of the source.
     verdicts: Vec<Verdict>,
+}
+
+impl Decision {
+    fn is_about(&self, status: &GetStatusResponse) -> bool {
+        (self.version, self.format) == (status.policy_version, status.format_version)
+            && self.has_trial == status.confirm_by_ms.is_some()
+    }
 }
 
 /// A controller's state while its member leads.
@@ -153,12 +177,11 @@ impl PolicyReconciler {
                 self.valid.set(1);
                 continue;
             };
-            let version = status.policy_version;
-            let overruled = term.decision.as_ref().is_none_or(|d| d.version != version);
-            if changed.notified().now_or_never().is_some() || overruled {
+            let is_current = term.decision.as_ref().is_some_and(|d| d.is_about(&status));
+            if changed.notified().now_or_never().is_some() || !is_current {
                 term.read_due = None;
             }
-            let outcome = self.round(&mut term, version, custom_resources).await;
+            let outcome = self.round(&mut term, &status, custom_resources).await;
             self.conclude(&mut term, outcome);
         }
     }
@@ -179,7 +202,12 @@ impl PolicyReconciler {
         self.valid.set((accepted && !term.failing).into());
     }
 
-    async fn round(&self, term: &mut Term, version: u64, resources: bool) -> anyhow::Result<()> {
+    async fn round(
+        &self,
+        term: &mut Term,
+        status: &GetStatusResponse,
+        resources: bool,
+    ) -> anyhow::Result<()> {
         let release = &self.api.release;
         if let Some(pods) = term.pods
             && pods != siblings::pods(&self.member.members().await?, release)
@@ -194,7 +222,7 @@ impl PolicyReconciler {
                 return Ok(());
             }
             term.pods = siblings::share(&mut term.sources, &self.member, release).await?;
-            self.decide(term, version).await?;
+            self.decide(term, status).await?;
             term.read_due = Some(Instant::now() + RESYNC);
             term.resting_until = Some(Instant::now() + rest);
         }
@@ -203,115 +231,68 @@ impl PolicyReconciler {
     }
 
     /// Applies the sources, unless the last decision still holds.
-    async fn decide(&self, term: &mut Term, version: u64) -> anyhow::Result<()> {
+    async fn decide(&self, term: &mut Term, status: &GetStatusResponse) -> anyhow::Result<()> {
         let fragments = term.sources.iter().flat_map(Source::fragments);
         let wanted: BTreeSet<_> = fragments.flat_map(|fragment| &fragment.files).collect();
         term.secrets.refresh(&self.api, &wanted).await?;
         let revisions = term.sources.iter().map(Source::revision);
         let mut inputs: Vec<String> = revisions.chain(term.secrets.revisions()).collect();
         inputs.extend(term.pods.map(|pods| pods.to_string()));
-        let holds = |last: &Decision| last.inputs == inputs && last.version == version;
+        let holds = |last: &Decision| last.inputs == inputs && last.is_about(status);
         if term.decision.as_ref().is_some_and(holds) {
             return Ok(());
         }
         let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
         let api_addresses = self.api.addresses().await?;
         let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
-        let mut refused = Refusals::new();
-        // Each pass ends the loop or gives a version of a source up.
-        let outcome = loop {
-            let validation_context = ValidationContext {
-                directory: &written.directory,
-                missing: &written.missing,
-                api_addresses: &api_addresses,
-                refused: &refused,
-            };
-            let merged = match document::merge(&offers, &validation_context) {
-                Ok(merged) => merged,
-                Err(blocked) => break Err(blocked),
-            };
-            let refusal = match self.apply(&merged, version).await? {
-                Ok(applied) => break Ok((merged, applied)),
-                Err(refusal) => refusal,
-            };
-            let blamed = merged.blamed_in(&refusal);
-            if blamed.is_empty() {
-                let reason = format!("the member refuses the policy: {refusal}");
-                break Err(Blocked { source: 0, reason });
-            }
-            refused.extend(blamed);
+        let context = ValidationContext {
+            directory: &written.directory,
+            missing: &written.missing,
+            api_addresses: &api_addresses,
         };
-        let (version, verdicts) = match outcome {
-            Ok((merged, applied)) => {
-                term.survey_due = None;
-                let verdicts = verdict::if_applied(term.sources.len(), &merged, &applied.warnings);
-                (applied.version, verdicts)
-            }
-            Err(blocked) => {
-                let admitted = Admitted::by(&term.sources);
-                admitted.disable_others(&self.member).await?;
-                (version, verdict::if_blocked(&term.sources, blocked))
-            }
+        let in_force = InForce::read(&self.member).await?;
+        let member = AtVersion {
+            reconciler: self,
+            version: status.policy_version,
         };
+        let (merged, applied) = settle(&Inputs::new(&offers, context, &in_force), &member).await?;
+        if applied.changed {
+            let version = applied.version;
+            let summary = status::summary(&applied);
+            log!(ObjectsApplied, version, "{summary}");
+            // The object may be gone, and several may have changed.
+            let release = &term.sources[0].object;
+            self.api
+                .publish(release, true, "PolicyChanged", &summary)
+                .await;
+        }
+        term.survey_due = None;
+        let verdicts = verdict::of(&offers, &in_force, &merged, &applied.warnings);
         self.publish(term, &verdicts).await;
         term.decision = Some(Decision {
             inputs,
-            version,
+            version: applied.version,
+            format: status.format_version,
+            has_trial: applied.confirm_by_ms.is_some(),
+            objects: offers.iter().map(|offer| offer.object.clone()).collect(),
             verdicts,
         });
         Ok(())
     }
 
-    /// Applies a document to the version that was current before its sources were read, so a leader
-    /// that was deposed meanwhile changes nothing. The inner error is a refusal that will last.
-    async fn apply(
-        &self,
-        merged: &Merged,
-        version: u64,
-    ) -> Result<Result<ApplyConfigResponse, String>, tonic::Status> {
-        let request = ApplyConfigRequest {
-            toml: merged.document.text.clone(),
-            expected_version: Some(version),
-            directory: self.directory.display().to_string(),
-            files: merged.document.files(&self.directory),
-            // Deleting an object is the confirmation.
-            force: true,
-            ..ApplyConfigRequest::default()
-        };
-        let bytes = u32::try_from(request.toml.len()).unwrap_or(u32::MAX);
-        let request = within(APPLY_DEADLINE + APPLY_DEADLINE_PER_BYTE * bytes, request);
-        let applied = match self.member.admin().apply_config(request).await {
-            Ok(applied) => applied.into_inner(),
-            Err(status) => {
-                use Code::{FailedPrecondition, InvalidArgument, OutOfRange};
-                let lasts = [InvalidArgument, FailedPrecondition, OutOfRange];
-                return match lasts.contains(&status.code()) {
-                    true => Ok(Err(status.message().to_owned())),
-                    false => Err(status),
-                };
-            }
-        };
-        if applied.changed {
-            let version = applied.version;
-            let changes = applied.changes.len();
-            log!(
-                ObjectsApplied,
-                version,
-                "{changes} entries of the policy changed"
-            );
-        }
-        Ok(Ok(applied))
-    }
-
     /// Makes new verdicts known to the log and to ConfigMaps.
     async fn publish(&self, term: &Term, verdicts: &[Verdict]) {
-        let before = term.decision.as_ref().map_or(&[][..], |d| &d.verdicts);
-        let reasons = before.iter().filter_map(|verdict| match verdict {
+        let before = term
+            .decision
+            .iter()
+            .flat_map(|d| d.objects.iter().zip(&d.verdicts));
+        let before = BTreeMap::from_iter(before);
+        let reasons = before.values().filter_map(|verdict| match verdict {
             Verdict::Rejected(rejection) => Some(&rejection.reason),
-            _ => None,
+            Verdict::Accepted(_) => None,
         });
         let logged = BTreeSet::from_iter(reasons);
-        for (index, (source, verdict)) in term.sources.iter().zip(verdicts).enumerate() {
+        for (source, verdict) in term.sources.iter().zip(verdicts) {
             if let Verdict::Rejected(Rejection { reason, .. }) = verdict
                 && !logged.contains(reason)
             {
@@ -319,7 +300,7 @@ impl PolicyReconciler {
                 log!(ObjectRefused, "{kind} {}: {reason}", source.name());
             }
             if let Kind::ConfigMap(key) = &source.kind
-                && before.get(index) != Some(verdict)
+                && before.get(&source.offer.object) != Some(&verdict)
             {
                 status::announce(&self.api, source, key, verdict).await;
             }
@@ -350,5 +331,44 @@ impl PolicyReconciler {
             writes += usize::from(status::update(&self.api, source, verdict, usage).await?);
         }
         Ok(())
+    }
+}
+
+/// The member with the version that was current before the sources were read, so that a leader
+/// which was deposed meanwhile changes nothing.
+struct AtVersion<'a> {
+    reconciler: &'a PolicyReconciler,
+    version: u64,
+}
+
+impl Applier for AtVersion<'_> {
+    async fn apply(
+        &self,
+        merged: &Merged,
+        is_dry_run: bool,
+    ) -> anyhow::Result<Result<ApplyConfigResponse, String>> {
+        use Code::{FailedPrecondition, InvalidArgument, OutOfRange};
+        let request = ApplyConfigRequest {
+            toml: merged.document.text.clone(),
+            expected_version: Some(self.version),
+            directory: self.reconciler.directory.display().to_string(),
+            files: merged.files.clone(),
+            managed: merged.managed.clone(),
+            dry_run: is_dry_run,
+            // Nobody could restart the members for a first hook before it is in the policy.
+            force: true,
+            ..ApplyConfigRequest::default()
+        };
+        let bytes = u32::try_from(request.toml.len()).unwrap_or(u32::MAX);
+        let request = within(APPLY_DEADLINE + APPLY_DEADLINE_PER_BYTE * bytes, request);
+        match self.reconciler.member.admin().apply_config(request).await {
+            Ok(applied) => Ok(Ok(applied.into_inner())),
+            Err(status) => match status.code() {
+                InvalidArgument | FailedPrecondition | OutOfRange => {
+                    Ok(Err(status.message().to_owned()))
+                }
+                _ => Err(status.into()),
+            },
+        }
     }
 }

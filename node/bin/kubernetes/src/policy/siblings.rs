@@ -68,42 +68,29 @@ fn add(fragment: &mut Fragment, pods: u32, existing: &BTreeSet<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::document::{Offer, ValidationContext, merge},
-        *,
-    };
+    use super::{super::document::Document, *};
     use evergate_ike::policy::GatewayConfig;
-    use std::{collections::BTreeMap, path::Path};
+    use std::path::Path;
 
     const CHART: &str = "[gateways.main]\nouter = ['192.0.2.2/32']\n\
         forwarded = { ike_port = 10500, nat_port = 14500 }";
 
     /// The gateways as a member reads them.
-    fn gateways(fragment: Fragment) -> Vec<GatewayConfig> {
-        let offer = Offer {
-            versions: vec![Ok(fragment)],
-            essential: true,
-        };
-        let validation_context = ValidationContext {
-            refused: &BTreeMap::new(),
-            directory: Path::new("/"),
-            missing: &BTreeMap::new(),
-            api_addresses: &[],
-        };
-        let merged = merge(&[&offer], &validation_context).unwrap();
-        merged.policy.gateways
+    fn gateways(fragment: &Fragment) -> Vec<GatewayConfig> {
+        let document = Document::new(&[(0, fragment)]);
+        document.validate(Path::new("/")).unwrap().0.gateways
     }
 
     fn shared(pods: u32, existing: &[&str]) -> Vec<GatewayConfig> {
         let mut fragment = Fragment::parse(CHART).unwrap();
         let existing = existing.iter().map(|name| (*name).to_owned()).collect();
         add(&mut fragment, pods, &existing);
-        gateways(fragment)
+        gateways(&fragment)
     }
 
     #[test]
     fn a_gateway_keeps_its_id_when_it_is_shared() {
-        let before = gateways(Fragment::parse(CHART).unwrap());
+        let before = gateways(&Fragment::parse(CHART).unwrap());
         let after = shared(3, &["main"]);
         assert_eq!(after[0].id, before[0].id);
         for sibling in &after {

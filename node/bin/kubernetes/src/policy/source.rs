@@ -1,8 +1,8 @@
 //! The Kubernetes objects that make up the policy.
 
 use super::{
-    document::Offer,
     fragment::{Fragment, FragmentError},
+    merge::Offer,
     users,
 };
 use crate::{
@@ -21,6 +21,9 @@ use std::cmp::Reverse;
 
 /// The annotation by which the chart asks for the gateways of its ConfigMap to be shared.
 const SHARES_GATEWAYS: &str = "evergate.io/shared-gateways";
+
+/// The annotation that lets the new entries of an object end the tunnels of others.
+const FORCE: &str = "evergate.io/force";
 
 /// The kind of a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +45,6 @@ pub(super) struct Source {
     pub(super) offer: Offer,
     /// State that only custom resources have.
     pub(super) resource: Option<ResourceState>,
-    /// The text of a ConfigMap that cannot be parsed, in lower case.
-    pub(super) unreadable: Option<String>,
     /// Whether the source's gateways are to get [siblings](super::siblings).
     pub(super) shares_gateways: bool,
 }
@@ -71,7 +72,10 @@ impl Source {
     /// A text that changes with the source's contents, but not with its status.
     pub(super) fn revision(&self) -> String {
         match &self.resource {
-            Some(resource) => format!("{:?} {:?}", self.object.uid, resource.generation),
+            Some(resource) => format!(
+                "{:?}",
+                (&self.object.uid, resource.generation, self.offer.is_forced)
+            ),
             None => format!("{:?} {:?}", self.kind, self.object.resource_version),
         }
     }
@@ -84,19 +88,17 @@ impl Source {
     pub(super) fn of_config_map(map: &ConfigMap) -> impl Iterator<Item = Self> {
         let keys = map.data.iter().flatten();
         let keys = keys.filter(|(key, _)| key.ends_with(".toml") && *key != "member.toml");
-        keys.map(|(key, text)| {
-            let fragment = Fragment::parse(text);
-            Self {
-                kind: Kind::ConfigMap(key.clone()),
-                object: reference(map),
-                unreadable: fragment.is_err().then(|| text.to_lowercase()),
-                shares_gateways: map.annotations().contains_key(SHARES_GATEWAYS),
-                offer: Offer {
-                    versions: vec![fragment],
-                    essential: true,
-                },
-                resource: None,
-            }
+        keys.map(|(key, text)| Self {
+            kind: Kind::ConfigMap(key.clone()),
+            object: reference(map),
+            shares_gateways: map.annotations().contains_key(SHARES_GATEWAYS),
+            offer: Offer {
+                object: format!("ConfigMap {} ({key})", map.name_any()),
+                versions: vec![Fragment::parse(text)],
+                is_forced: is_forced(map),
+                text: Some(text.to_lowercase()),
+            },
+            resource: None,
         })
     }
 
@@ -109,6 +111,7 @@ impl Source {
         K: Namespaced + HasStatus<Status = ResourceStatus>,
         K: HasSpec<Spec: Serialize + DeserializeOwned>,
     {
+        let is_user = matches!(kind, Kind::User(_));
         let resource = ResourceState {
             generation: object.meta().generation,
             spec: serde_json::to_value(object.spec()).map_or_else(|_| String::new(), compact),
@@ -116,20 +119,49 @@ impl Source {
         };
         let earlier = resource.status.last_accepted_spec.as_deref();
         let earlier = earlier.filter(|_| !resource.is_settled());
-        let earlier = earlier.and_then(|json| serde_json::from_str(json).ok());
-        let specs = [object.spec()].into_iter().chain(&earlier);
+        let earlier = earlier.and_then(|json| fallback(json, &resource.spec));
+        let specs = [(object.spec(), resource.is_settled())].into_iter();
+        let specs = specs.chain(earlier.iter().map(|spec| (spec, true)));
+        let version = |(spec, is_accepted)| {
+            let fragment = fragment(&object.name_any(), spec)?;
+            Ok(Fragment {
+                is_accepted,
+                ..fragment
+            })
+        };
         Self {
             kind,
             object: reference(object),
             offer: Offer {
-                versions: specs.map(|s| fragment(&object.name_any(), s)).collect(),
-                essential: false,
+                versions: specs.map(version).collect(),
+                // A user's key names the tunnels that it takes over.
+                is_forced: is_user || is_forced(object),
+                object: format!("{} {}", K::kind(&()), object.name_any()),
+                text: None,
             },
             resource: Some(resource),
-            unreadable: None,
             shares_gateways: false,
         }
     }
+}
+
+/// The spec that was accepted last, and disabled if the `new` one is.
+fn fallback<S: DeserializeOwned>(accepted: &str, new: &str) -> Option<S> {
+    let [accepted, new] = [accepted, new].map(serde_json::from_str::<serde_json::Value>);
+    let mut accepted = accepted.ok()?;
+    if new.is_ok_and(|new| new["disabled"] == true) {
+        accepted
+            .as_object_mut()?
+            .insert("disabled".to_owned(), true.into());
+    }
+    serde_json::from_value(accepted).ok()
+}
+
+fn is_forced(object: &impl ResourceExt) -> bool {
+    object
+        .annotations()
+        .get(FORCE)
+        .is_some_and(|value| value == "true")
 }
 
 fn reference<K: Namespaced>(object: &K) -> ObjectReference {
@@ -172,15 +204,7 @@ pub(super) async fn read(api: &ApiServer, custom_resources: bool) -> Result<Vec<
     sources.extend(authorities.iter().map(authority));
     let pool = |pool| Source::of_resource(pool, Kind::Pool, Fragment::pool);
     let pools = list::<VpnPool>(api).await?;
-    let mut pools: Vec<Source> = pools.iter().map(pool).collect();
-    // Of two pools that overlap the later is refused, which must be the one that has changed.
-    pools.sort_by_key(|pool| {
-        !pool
-            .resource
-            .as_ref()
-            .is_some_and(ResourceState::is_settled)
-    });
-    sources.extend(pools);
+    sources.extend(pools.iter().map(pool));
     sources.extend(list::<VpnUser>(api).await?.iter().map(users::source));
     let mut connections = list::<VpnConnection>(api).await?;
     connections.sort_by_key(|connection| Reverse(connection.spec.priority.unwrap_or(0)));

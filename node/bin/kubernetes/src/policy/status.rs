@@ -1,7 +1,7 @@
 //! Reports the outcome for each object: by status conditions, and by an event for each change.
 
 use super::{
-    document::Rejection,
+    merge::Rejection,
     source::{Kind, Source},
     tunnels::Usage,
     verdict::Verdict,
@@ -10,6 +10,7 @@ use crate::{
     api::{ApiError, ApiServer, Namespaced},
     resources::{ResourceStatus, VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
+use evergate_proto::admin::ApplyConfigResponse;
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
     jiff::Timestamp,
@@ -37,7 +38,12 @@ impl Observation {
                 reason,
                 fell_back,
                 disables,
+                is_partial,
             }) => match fell_back {
+                _ if *is_partial => (
+                    "Invalid",
+                    format!("{reason}; only the valid entries are applied"),
+                ),
                 true if *disables => ("Invalid", format!("{reason}; the user is disabled")),
                 true => (
                     "Invalid",
@@ -45,7 +51,6 @@ impl Observation {
                 ),
                 false => ("Invalid", reason.clone()),
             },
-            Verdict::Waiting(other) => ("Waiting", format!("{other} must be corrected first")),
         };
         Self {
             kind: "Accepted",
@@ -92,6 +97,22 @@ impl Observation {
     }
 }
 
+/// What a change does, in the member's words.
+pub(super) fn summary(applied: &ApplyConfigResponse) -> String {
+    let mut parts = vec![format!(
+        "{} entries of the policy changed",
+        applied.changes.len()
+    )];
+    parts.extend(applied.effects.iter().map(|effect| effect.text.clone()));
+    if let Some(first) = applied.losses.first() {
+        parts.push(format!(
+            "SAs that lose access: {}, first one of connection {:?} ({})",
+            applied.loss_count, first.connection, first.reason
+        ));
+    }
+    parts.join("; ")
+}
+
 /// Records a verdict on a ConfigMap, which has no status.
 pub(super) async fn announce(api: &ApiServer, source: &Source, key: &str, verdict: &Verdict) {
     let Observation {
@@ -114,6 +135,9 @@ pub(super) async fn update(
     let Some(resource) = &mut source.resource else {
         return Ok(false);
     };
+    // Another entry may have the name of one that is left out.
+    let is_left_out = matches!(verdict, Verdict::Rejected(own) if !own.fell_back);
+    let usage = usage.map(|usage| if is_left_out { Usage::default() } else { usage });
     let before = &resource.status;
     let mut status = ResourceStatus {
         conditions: Vec::new(),

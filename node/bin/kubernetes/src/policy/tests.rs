@@ -1,10 +1,11 @@
 //! From objects to a policy, without an API server.
 
 use super::{
-    document::{Blocked, Merged, Offer, ValidationContext, merge},
     fragment::{Fragment, FragmentError},
+    in_force::InForce,
+    merge::{Inputs, Merged, Setbacks, ValidationContext},
     source::{Kind, Source},
-    users::{self, Admitted},
+    users,
 };
 use crate::{
     files::write_private,
@@ -22,18 +23,24 @@ fn object<K: DeserializeOwned>(name: &str, spec: Value, accepted: Option<&Value>
         .unwrap()
 }
 
-fn connection(name: &str, spec: Value, accepted: Option<&Value>) -> Source {
+pub(super) fn connection(name: &str, spec: Value, accepted: Option<&Value>) -> Source {
     let object: VpnConnection = object(name, spec, accepted);
     Source::of_resource(&object, Kind::Connection, Fragment::connection)
 }
 
-fn pool(name: &str, addrs: &str, accepted: Option<&str>) -> Source {
+pub(super) fn pool(name: &str, addrs: &str, accepted: Option<&str>) -> Source {
     let accepted = accepted.map(|addrs| json!({ "addrs": addrs }));
     let object: VpnPool = object(name, json!({ "addrs": addrs }), accepted.as_ref());
     Source::of_resource(&object, Kind::Pool, Fragment::pool)
 }
 
-fn user(name: &str, id: &str, secret: &str) -> Source {
+pub(super) fn config_map(name: &str, text: &str) -> Source {
+    let map = json!({ "metadata": { "name": name }, "data": { "a.toml": text } });
+    let map = serde_json::from_value(map).unwrap();
+    Source::of_config_map(&map).next().unwrap()
+}
+
+pub(super) fn user(name: &str, id: &str, secret: &str) -> Source {
     let spec = json!({ "id": id, "psk": { "name": secret, "key": "psk" } });
     users::source(&object::<VpnUser>(name, spec, None))
 }
@@ -44,8 +51,9 @@ fn spec(mut fields: Value) -> Value {
     fields
 }
 
-/// Merges a ConfigMap's text with resources. The Secrets "there" and "tls" exist.
-fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
+/// Merges a ConfigMap's text with resources. The Secrets "there" and "tls" exist. The error is the
+/// reason against the ConfigMap.
+fn merged(text: &str, sources: &[Source]) -> Result<Merged, String> {
     let dir = tempfile::tempdir().unwrap();
     write_private(
         &dir.path().join("secrets/there/psk"),
@@ -63,46 +71,25 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
     ] {
         write_private(&dir.path().join("secrets/tls").join(key), pem.as_bytes()).unwrap();
     }
-    let map = Offer {
-        versions: vec![Fragment::parse(text)],
-        essential: true,
-    };
-    let offers = sources.iter().map(|source| &source.offer);
-    let offers: Vec<&Offer> = [&map].into_iter().chain(offers).collect();
-    let validation_context = ValidationContext {
+    let map = config_map("m", text);
+    let offers = Vec::from_iter(
+        [&map]
+            .into_iter()
+            .chain(sources)
+            .map(|source| &source.offer),
+    );
+    let context = ValidationContext {
         directory: dir.path(),
         missing: &BTreeMap::new(),
-        refused: &BTreeMap::new(),
         api_addresses: &["10.96.0.1".parse().unwrap()],
     };
-    merge(&offers, &validation_context)
-}
-
-#[test]
-fn an_object_that_the_member_refuses_is_left_out_alone() {
-    let offer = |text, essential| Offer {
-        versions: vec![Fragment::parse(text)],
-        essential,
-    };
-    let offers = [
-        &offer("[connections.a]", true),
-        &offer("[connections.b]", false),
-    ];
-    let without = |refused| {
-        let validation_context = ValidationContext {
-            directory: ".".as_ref(),
-            missing: &BTreeMap::new(),
-            api_addresses: &[],
-            refused: &refused,
-        };
-        merge(&offers, &validation_context).unwrap()
-    };
-    let first = without(BTreeMap::new());
-    let mut lines = first.document.text.lines();
-    let line = lines.position(|line| line.starts_with("\"b\"")).unwrap() + 1;
-    let second = without(first.blamed_in(&format!("{line}:1: error: it overlaps")));
-    assert_eq!(second.rejections[&1].reason, "connections.b: it overlaps");
-    assert!(second.policy.connection("a").is_some() && second.policy.connection("b").is_none());
+    let in_force = InForce::default();
+    let merged = Inputs::new(&offers, context, &in_force).merge(&Setbacks::default());
+    let mut merged = merged.unwrap();
+    match merged.rejections.remove(&0) {
+        Some(rejection) => Err(rejection.reason),
+        None => Ok(merged),
+    }
 }
 
 #[test]
@@ -116,7 +103,7 @@ fn templates_work_and_lead_to_no_file_of_the_member() {
         "connections.a.remote = [['pubkey', '%any', ['/etc/evergate/tls.crt']]]",
         "[templates.t]\nlocal.certs = ['/etc/evergate/tls.crt']",
     ] {
-        let Blocked { reason, .. } = merged(text, &[]).err().unwrap();
+        let reason = merged(text, &[]).err().unwrap();
         assert!(!reason.contains("cannot read"), "{reason}");
     }
 }
@@ -246,13 +233,13 @@ fn a_faulty_object_costs_neither_others_nor_its_own_earlier_version() {
 }
 
 #[test]
-fn a_faulty_config_map_changes_nothing_and_shows_no_secret() {
+fn a_faulty_config_map_is_refused_and_shows_no_secret() {
     for (text, words) in [
         ("[secrets.a]\nsecret = hunter2", "line 2"),
         ("[secrets.a]\nsecret = 'hunter2'\nidz = []", "secrets.a: "),
         ("[member]\nname = 'm'", "not a table of the policy"),
     ] {
-        let Blocked { reason, .. } = merged(text, &[]).err().unwrap();
+        let reason = merged(text, &[]).err().unwrap();
         assert!(
             reason.contains(words) && !reason.contains("hunter2"),
             "{reason}"
@@ -400,11 +387,8 @@ fn the_portal_has_its_connection_in_a_resource_and_its_client_secret_in_a_secret
     let secret = access.providers[0].client_secret.as_ref().unwrap();
     assert_eq!(secret.expose(), b"a key of some length");
     // The error is at the header, which follows the last connection.
-    let blocked = merged("[portal]\ntitle = 'VPN'", &sources).err().unwrap();
-    assert!(
-        blocked.reason.starts_with("portal.title: missing key"),
-        "{blocked:?}"
-    );
+    let reason = merged("[portal]\ntitle = 'VPN'", &sources).err().unwrap();
+    assert!(reason.starts_with("portal.title: missing key"), "{reason}");
 }
 
 #[test]
@@ -491,24 +475,4 @@ fn no_user_has_the_identity_of_a_site_or_a_gateway() {
     let merged = merged(text, &sources).unwrap();
     assert_eq!(Vec::from_iter(merged.policy.users.keys()), ["alice"]);
     assert_eq!(merged.policy.secrets.len(), 2);
-}
-
-#[test]
-fn an_invalid_config_map_keeps_no_disabled_or_deleted_user_in() {
-    let accepted = json!({ "id": "erin" });
-    let disabled = json!({ "id": "erin", "disabled": true });
-    for text in ["[users.Bob]\ngroups = 7", "[users.Bob"] {
-        let map = json!({ "metadata": { "name": "m" }, "data": { "a.toml": text } });
-        let map = serde_json::from_value(map).unwrap();
-        let mut sources: Vec<Source> = Source::of_config_map(&map).collect();
-        sources.push(user("alice", "alice", "missing"));
-        sources.push(users::source(&object(
-            "e",
-            disabled.clone(),
-            Some(&accepted),
-        )));
-        let admitted = Admitted::by(&sources);
-        let all = ["alice", "bob", "deleted", "erin"].map(|name| admitted.contains(name));
-        assert_eq!(all, [true, true, false, false], "{text}");
-    }
 }

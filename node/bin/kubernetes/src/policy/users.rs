@@ -2,26 +2,18 @@
 //! admitting a user who is disabled or deleted.
 
 use super::{
-    fragment::Fragment,
+    document::Blame,
+    fragment::{Entry, Fragment},
     source::{Kind, Source},
 };
-use crate::{
-    member::{LocalMember, within},
-    resources::{VpnUser, VpnUserSpec},
-};
-use evergate_catalog::log;
+use crate::resources::{VpnUser, VpnUserSpec};
 use evergate_ike::{
     identity::{IdPattern, Identity},
-    policy::{Connection, Policy, name_of, names_in, user_name},
+    policy::{Connection, Policy, name_of, names_in},
 };
 use evergate_model::selector::SelectorTemplate;
-use evergate_proto::admin::{ListUsersRequest, UpdateUserRequest};
 use kube::ResourceExt;
-use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
-use tonic::Status;
-
-/// The deadline for a call to the member.
-const DEADLINE: Duration = Duration::from_secs(10);
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 /// The source of a user. Its last resort is an entry that is disabled and has nothing that could be
 /// wrong, which also keeps a suspension in the cluster alive.
@@ -51,43 +43,57 @@ pub(super) fn source(user: &VpnUser) -> Source {
     source
 }
 
-/// The identities of gateways and sites. Anyone who may write a `VpnUser` could otherwise take one
-/// over with a key, or bar it.
-pub(super) struct Sites<'a> {
+/// Refuses users who have the identity of a gateway or a site. Anyone who may write a `VpnUser`
+/// could otherwise take one over with a key, or bar it. `policies` have all connections.
+pub(super) fn spare_sites<'a>(
+    fragments: &[(usize, &'a Fragment)],
+    policies: [&Policy; 2],
+    of_operator: impl Iterator<Item = &'a Entry>,
+) -> Result<(), Vec<Blame>> {
+    let others = fragments.iter().filter(|(_, f)| f.user.is_none());
+    let others = others.flat_map(|(_, fragment)| &fragment.entries);
+    let secrets = others.chain(of_operator);
+    // A user that stays as it is in force has no fragment of its own kind.
+    let secrets = secrets.filter(|e| e.table == "secrets" && !e.name.starts_with("user/"));
+    let ids = secrets.filter_map(|secret| secret.value.get("ids")?.as_array());
+    let ids = Vec::from_iter(ids.flatten().filter_map(|id| id.as_str()?.parse().ok()));
+    let sites = Sites::of(policies, &ids);
+    let blame = |&(source, fragment): &(usize, &Fragment)| {
+        let id = fragment.user.as_ref().filter(|id| sites.contains(id))?;
+        let reason = format!(
+            "{id} is the identity of a site or a gateway, expected that of a user; a site's key is the psk of its connection"
+        );
+        Some(Blame::whole(source, reason))
+    };
+    let blames = Vec::from_iter(fragments.iter().filter_map(blame));
+    blames.is_empty().ok_or(blames)
+}
+
+/// The identities of gateways and sites.
+struct Sites<'a> {
     names: BTreeSet<String>,
     /// The patterns of connections whose peers have networks of their own.
     patterns: Vec<&'a IdPattern>,
 }
 
 impl<'a> Sites<'a> {
-    /// The identities in a policy, in which the secrets `of_users` do not count.
-    pub(super) fn of(policy: &'a Policy, of_users: &BTreeSet<&str>) -> Self {
-        let peers = policy.connections.iter();
-        let peers = peers.filter(|c| c.remote_eap().is_none());
-        let secrets = policy.secrets.iter();
-        let secrets = secrets.filter(|secret| !of_users.contains(secret.name.as_str()));
-        let ids = peers
-            .clone()
-            .map(|c| &c.remote_id)
-            .chain(secrets.flat_map(|s| &s.ids));
-        let exact = ids.filter_map(|id| match id {
-            IdPattern::Exact(id) => Some(names_in(id)),
-            _ => None,
-        });
+    /// The identities in the connections of these policies, and those that keys are for.
+    fn of(policies: [&'a Policy; 2], of_secrets: &[IdPattern]) -> Self {
+        let connections = policies.into_iter().flat_map(|p| p.connections.iter());
+        let peers = connections.clone().filter(|c| c.remote_eap().is_none());
+        let ids = peers.clone().map(|c| &c.remote_id).chain(of_secrets);
+        let exact = ids.filter_map(IdPattern::exact).flat_map(names_in);
         let own = |c: &Connection| name_of(&c.own_identity(0, Ipv4Addr::UNSPECIFIED.into()));
         let patterns = peers.filter(|c| has_networks(c)).map(|c| &c.remote_id);
         Self {
-            names: exact
-                .flatten()
-                .chain(policy.connections.iter().map(own))
-                .collect(),
+            names: exact.chain(connections.map(own)).collect(),
             patterns: patterns
                 .filter(|id| !matches!(id, IdPattern::Any | IdPattern::Exact(_)))
                 .collect(),
         }
     }
 
-    pub(super) fn contains(&self, id: &Identity) -> bool {
+    fn contains(&self, id: &Identity) -> bool {
         self.names.contains(&name_of(id)) || self.patterns.iter().any(|p| p.matches(id))
     }
 }
@@ -95,60 +101,4 @@ impl<'a> Sites<'a> {
 fn has_networks(connection: &Connection) -> bool {
     let mut remote = connection.children.iter().flat_map(|c| &c.remote_ts);
     connection.pools.is_empty() && remote.any(|ts| matches!(ts, SelectorTemplate::Fixed(_)))
-}
-
-/// The users whom the sources still admit, as far as that can be told while one is invalid.
-pub(super) struct Admitted<'a> {
-    names: BTreeSet<String>,
-    /// The texts that cannot be parsed and may have users, in lower case.
-    unreadable: Vec<&'a str>,
-}
-
-impl<'a> Admitted<'a> {
-    pub(super) fn by(sources: &'a [Source]) -> Self {
-        let entries = sources.iter().flat_map(Source::fragments);
-        let entries = entries.flat_map(|fragment| &fragment.entries);
-        let enabled = entries.filter(|entry| {
-            let disabled = entry.value.get("disabled");
-            entry.table == "users" && disabled.and_then(toml::Value::as_bool) != Some(true)
-        });
-        let unreadable = sources.iter().filter_map(|s| s.unreadable.as_deref());
-        Self {
-            names: enabled.filter_map(|entry| user_name(&entry.name)).collect(),
-            unreadable: unreadable.filter(|text| text.contains("users")).collect(),
-        }
-    }
-
-    pub(super) fn contains(&self, name: &str) -> bool {
-        self.names.contains(name) || self.unreadable.iter().any(|text| text.contains(name))
-    }
-
-    /// Disables all other users of the policy in force. The next valid document supersedes that.
-    pub(super) async fn disable_others(&self, member: &LocalMember) -> Result<(), Status> {
-        let request = within(DEADLINE, ListUsersRequest::default());
-        let mut users = member.admin().list_users(request).await?.into_inner();
-        let mut others = Vec::new();
-        while let Some(user) = users.message().await? {
-            if user.configured && !user.disabled && !self.contains(&user.name) {
-                others.push(user.name);
-            }
-        }
-        for name in others {
-            log!(
-                UserDisabled,
-                "disabling user {name:?}, although the other objects cannot be applied"
-            );
-            let request = UpdateUserRequest {
-                name,
-                disabled: Some(true),
-                in_policy: true,
-                ..UpdateUserRequest::default()
-            };
-            member
-                .admin()
-                .update_user(within(DEADLINE, request))
-                .await?;
-        }
-        Ok(())
-    }
 }

@@ -1,8 +1,8 @@
 //! The outcome of a round for each source.
 
 use super::{
-    document::{Blocked, Merged, Rejection},
-    source::Source,
+    in_force::InForce,
+    merge::{Merged, Offer, Rejection},
 };
 
 /// The outcome for a source's present contents.
@@ -11,15 +11,27 @@ pub(super) enum Verdict {
     /// The contents are in force, with these warnings.
     Accepted(Vec<String>),
     Rejected(Rejection),
-    /// The contents wait, because this other object is invalid.
-    Waiting(String),
 }
 
-/// The verdicts on `count` sources after a policy was applied with these warnings of the member.
-pub(super) fn if_applied(count: usize, merged: &Merged, warnings: &[String]) -> Vec<Verdict> {
-    let mut verdicts = vec![Verdict::Accepted(Vec::new()); count];
+/// The verdicts on the sources after a policy was applied with these warnings of the member.
+pub(super) fn of(
+    offers: &[&Offer],
+    in_force: &InForce,
+    merged: &Merged,
+    warnings: &[String],
+) -> Vec<Verdict> {
+    let accepted = |offer: &&Offer| {
+        let held = in_force
+            .held_down
+            .iter()
+            .filter(|(object, _)| *object == offer.object);
+        let said = held.map(|(_, name)| format!("the operator has disabled {name:?}"));
+        Verdict::Accepted(said.collect())
+    };
+    let mut verdicts = Vec::from_iter(offers.iter().map(accepted));
     for warning in warnings {
-        let located = merged.document.attribute_problem(warning, "warning");
+        let located = merged.document.attribute(warning, "warning");
+        let located = located.map(|blame| (blame.source, blame.reason));
         // A warning without a place is about the policy as a whole.
         let (source, text) = located.unwrap_or_else(|| (0, warning.clone()));
         if let Some(Verdict::Accepted(warnings)) = verdicts.get_mut(source) {
@@ -29,21 +41,5 @@ pub(super) fn if_applied(count: usize, merged: &Merged, warnings: &[String]) -> 
     for (source, rejection) in &merged.rejections {
         verdicts[*source] = Verdict::Rejected(rejection.clone());
     }
-    verdicts
-}
-
-/// The verdicts while the policy stays as it is.
-pub(super) fn if_blocked(sources: &[Source], Blocked { source, reason }: Blocked) -> Vec<Verdict> {
-    let culprit = format!("ConfigMap {}", sources[source].name());
-    let verdict = |source: &Source| match &source.resource {
-        Some(resource) if resource.is_settled() => Verdict::Accepted(Vec::new()),
-        _ => Verdict::Waiting(culprit.clone()),
-    };
-    let mut verdicts: Vec<Verdict> = sources.iter().map(verdict).collect();
-    verdicts[source] = Verdict::Rejected(Rejection {
-        reason,
-        fell_back: true,
-        disables: false,
-    });
     verdicts
 }

@@ -4,7 +4,7 @@
 use super::{DocumentError, PolicyCall, to_proto, trial};
 use crate::access::audit::Audited;
 use evergate_api::{AdminError, changes::ChangeError};
-use evergate_changes::{Change, Origin, Refused, Review};
+use evergate_changes::{Change, Forced, Origin, Refused, Review};
 use evergate_config::{PresentTables, changes::describe};
 use evergate_ike::policy::Policy;
 use evergate_member::{policy, reach};
@@ -57,7 +57,7 @@ impl PolicyCall<'_> {
     /// request.
     pub(super) async fn change(
         &self,
-        (tables, given): (&PresentTables, &Policy),
+        (tables, given, forced): (&PresentTables, &Policy, &Forced),
         origin: Origin,
         terms: Terms,
         mut warnings: Vec<String>,
@@ -71,9 +71,11 @@ impl PolicyCall<'_> {
                 before: Arc::clone(&before),
                 tables: tables.clone(),
                 given: given.clone(),
+                host_bits: Vec::new(),
                 origin,
                 author: self.call.caller.name.clone(),
                 force: terms.force,
+                forced: forced.clone(),
                 confirm_within: terms.confirm_within,
                 hook_refusal: None,
             };

@@ -18,7 +18,7 @@ use evergate_api::{
     AdminError,
     error::{DOMAIN, clipped},
 };
-use evergate_changes::{Fault, Origin};
+use evergate_changes::{Fault, Forced, Origin};
 use evergate_config::{
     IncludedFile, NamedFiles, PresentTables, Problem, Severity, Sources, changes, edit::FieldError,
     review,
@@ -123,6 +123,7 @@ impl PolicyCall<'_> {
             request.force,
             request.confirm_within_seconds,
         )?;
+        let (managed, forced) = resources::managed_entries(request.managed)?;
         let directory = PathBuf::from(request.directory);
         let files = named_files(request.files);
         let included = request.included.into_iter().map(|file| IncludedFile {
@@ -157,8 +158,13 @@ impl PolicyCall<'_> {
                 "warning: the CRL of authority {name:?} is missing or older than the one in force, which stays"
             )
         }));
-        let given = (&config.present_tables, &config.policy);
-        let changed = self.change(given, Origin::Document, terms, warnings).await;
+        config.policy.managed = managed;
+        let origin = match config.policy.managed.is_empty() {
+            true => Origin::Document,
+            false => Origin::Controller,
+        };
+        let given = (&config.present_tables, &config.policy, &forced);
+        let changed = self.change(given, origin, terms, warnings).await;
         changed.map_err(|error| match error {
             DocumentError::Faults(faults) => {
                 let located = faults.iter().map(|fault| fault.located_in(&config));
@@ -191,10 +197,13 @@ impl PolicyCall<'_> {
             request.force,
             request.confirm_within_seconds,
         )?;
-        let earlier = kept(self.node, request.version.unwrap_or(now.saturating_sub(1)));
+        let earlier = kept(
+            self.node,
+            request.version.unwrap_or_else(|| previous(self.node, now)),
+        );
         let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
         let earlier = crate::pki::brought_up_to_date(self.node, earlier).await?;
-        let given = (&PresentTables::all(), &*earlier);
+        let given = (&PresentTables::all(), &*earlier, &Forced::new());
         self.change(given, Origin::Rollback, terms, Vec::new())
             .await
     }
@@ -260,6 +269,25 @@ fn applied(node: &MemberHandle) -> Vec<Revision> {
             .collect()
     };
     node.replica.read(all)
+}
+
+/// The version before the operator's last change.
+fn previous(node: &MemberHandle, now: u64) -> u64 {
+    let mut earlier = (1..now).rev();
+    let found = earlier.find(|version| !is_followed_by_controller(node, *version));
+    found.unwrap_or(now.saturating_sub(1))
+}
+
+/// Whether only the controller has changed the policy since a version.
+fn is_followed_by_controller(node: &MemberHandle, version: u64) -> bool {
+    let present = node.policy();
+    let earlier = kept(node, version).ok();
+    earlier.is_some_and(|earlier| {
+        let mut earlier = Policy::clone(&earlier);
+        earlier.keep_managed(&present);
+        earlier.keep_revocations(&present);
+        !present.managed.is_empty() && earlier == *present
+    })
 }
 
 fn kept(node: &MemberHandle, version: u64) -> Result<Arc<Policy>, AdminError> {

@@ -8,7 +8,6 @@ use super::{
     resources::parse,
     sites::site::violation,
 };
-use evergate_changes::EVERYBODY;
 use evergate_config::{
     PolicyTable,
     edit::{Edit, Edited},
@@ -16,6 +15,7 @@ use evergate_config::{
 };
 use evergate_ike::policy::{Connection, Policy};
 use evergate_model::selector::SelectorTemplate;
+use evergate_proto::EVERYBODY;
 use evergate_proto::admin::{ApplyConfigResponse, EnablePortalRequest, EnablePortalResponse};
 use toml::toml;
 

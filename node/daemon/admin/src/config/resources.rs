@@ -6,8 +6,8 @@ use super::{
     conflict, kept, named_files,
     sites::entry,
 };
-use evergate_api::{AdminError, blocking, search::Search, walk};
-use evergate_changes::Origin;
+use evergate_api::{AdminError, blocking, error::clipped, search::Search, walk};
+use evergate_changes::{Forced, Origin};
 use evergate_config::{
     PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -16,11 +16,11 @@ use evergate_config::{
 };
 use evergate_gateway::clock::calendar;
 use evergate_handle::MemberHandle;
-use evergate_ike::policy::{Policy, user_name};
+use evergate_ike::policy::{Managed, ManagedEntries, Policy, user_name};
 use evergate_proto::admin::{
     ApplyConfigResponse, ChangeOptions, CreateResourceRequest, DeleteResourceRequest,
-    GetResourceRequest, ListResourcesRequest, NamedFile, Resource, ResourceView, Settings,
-    UpdateResourceRequest, settings::Text,
+    GetResourceRequest, ListResourcesRequest, ManagedEntry, NamedFile, Resource, ResourceView,
+    Settings, UpdateResourceRequest, settings::Text,
 };
 use std::sync::Arc;
 
@@ -41,6 +41,37 @@ fn canonical(table: PolicyTable, name: String) -> String {
         .unwrap_or(name)
 }
 
+/// The entries that the controller lists as its own, and those of them that are forced.
+pub(super) fn managed_entries(
+    listed: Vec<ManagedEntry>,
+) -> Result<(ManagedEntries, Forced), AdminError> {
+    let (mut all, mut forced) = (ManagedEntries::default(), Forced::new());
+    for entry in listed {
+        let table = table_of(&entry.kind)?;
+        let name = canonical(table, entry.name);
+        let record = Managed {
+            object: clipped(&entry.object),
+            ..Managed::default()
+        };
+        all.insert(table.key(), &name, record);
+        forced.extend(entry.force.then_some((table, name)));
+    }
+    Ok((all, forced))
+}
+
+/// Tells the door that an edit disables an entry, which may not show in the entry: its object may
+/// have disabled it too.
+fn mark_hold(edit: &EntryEdit, present: &Policy, edited: &mut Policy) {
+    let (table, name) = (edit.table.key(), &edit.name);
+    edited.managed = present.managed.clone();
+    if let Edit::Update { keys, .. } = &edit.edit
+        && keys.iter().any(|key| key == "disabled")
+        && edited.is_disabled(table, name) == Some(true)
+    {
+        edited.hold_down(table, name, true);
+    }
+}
+
 /// Resources of some tables. `select` gets the names in a table, and returns the wanted positions.
 async fn read(
     node: &MemberHandle,
@@ -57,16 +88,20 @@ async fn read(
     } else {
         Defaults::Omitted
     };
+    let managed = policy.managed.clone();
     let resource = move |table: PolicyTable, name: String, settings: &toml::Table| {
         let text = match view.json {
             true => Text::Json(serde_json::to_string(settings).unwrap_or_default()),
             false => Text::Toml(settings.to_string()),
         };
+        let record = managed.get(table.key(), &name).cloned().unwrap_or_default();
         Resource {
             kind: table.key().to_owned(),
             name,
             settings: Some(Settings { text: Some(text) }),
             version,
+            held_down: record.operator_disables && !record.object_disables,
+            managed_by: record.object,
         }
     };
     let export = move || -> Result<Vec<Resource>, AdminError> {
@@ -286,7 +321,7 @@ impl PolicyCall<'_> {
                 .map(|text| format!("warning: {text}"))
                 .collect();
             terms.expected = Some(version);
-            let given = (&PresentTables::all(), &policy);
+            let given = (&PresentTables::all(), &policy, &Forced::new());
             match self.change(given, origin, terms, warnings).await {
                 Err(DocumentError::Other(AdminError::Superseded(_)))
                     if retries.next().is_some() => {}
@@ -334,8 +369,12 @@ impl PolicyCall<'_> {
         }
         let deletion = replaced.map(|name| entry(*table, name, Edit::Delete));
         let edit = Arc::clone(edit);
-        let edited =
-            blocking(move || edit.apply_with(deletion.as_slice(), &present, calendar())).await?;
+        let apply = move || {
+            let mut edited = edit.apply_with(deletion.as_slice(), &present, calendar())?;
+            mark_hold(&edit, &present, &mut edited.policy);
+            Ok(edited)
+        };
+        let edited = blocking(apply).await?;
         edited.map_err(|error| match error {
             EditError::NotFound(..) => AdminError::NotFound(error.to_string()).into(),
             EditError::Exists(..) => AdminError::AlreadyExists(error.to_string()).into(),

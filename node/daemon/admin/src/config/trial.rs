@@ -3,6 +3,7 @@
 //! The deadline is replicated and every member watches it, so the rollback does not depend on the
 //! member that applied the policy.
 
+use super::is_followed_by_controller;
 use evergate_api::{AdminError, commit};
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
@@ -34,7 +35,13 @@ pub(crate) fn deadline_ms(node: &MemberHandle) -> Option<u64> {
     let deadline = node
         .replica
         .read(|state| Some(state.policy_trial()?.deadline));
-    Some(node.clock.shown(deadline?))
+    // The cluster's clock stands still while all members are down. Whole seconds keep this stable.
+    let (calendar, now) = (node.clock.calendar().0, node.clock.now().0);
+    let skew = (calendar.abs_diff(now) + 500) / 1000 * 1000;
+    Some(match calendar > now {
+        true => deadline?.0 + skew,
+        false => deadline?.0.saturating_sub(skew),
+    })
 }
 
 pub(crate) async fn confirm(
@@ -42,7 +49,11 @@ pub(crate) async fn confirm(
     request: ConfirmConfigRequest,
 ) -> Result<ConfirmConfigResponse, AdminError> {
     let current = node.replica.read(State::policy_version);
-    let version = request.version.unwrap_or(current);
+    // A trial outlasts the versions that the controller makes.
+    let given = request
+        .version
+        .filter(|own| !is_followed_by_controller(node, *own));
+    let version = given.unwrap_or(current);
     match commit(node, Command::ConfirmPolicy(version)).await {
         // The author tells an operator who comes too late that the change is rolled back.
         Err(AdminError::Refused(why)) => Err(AdminError::Refused(node.replica.read(|state| {

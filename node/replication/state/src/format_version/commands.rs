@@ -88,6 +88,7 @@ impl Command {
             | Self::ResetAccounts => FormatVersion::SECOND,
             Self::BeginKeyRotation | Self::RecordBackup(_) => FormatVersion::THIRD,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
+            Self::ChangePolicy(part) if part.keeps_trial() => FormatVersion::THIRD,
             Self::ChangePolicy(part) => part.patch.version(),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),

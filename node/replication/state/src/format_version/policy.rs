@@ -52,10 +52,6 @@ fn below(table: &str) -> impl Fn((FormatVersion, String)) -> (FormatVersion, Str
 }
 
 /// What a field of a later version needs: that version, unless a part of it needs an even later.
-#[cfg_attr(
-    not(test),
-    expect(dead_code, reason = "format 3 has no setting of its own yet")
-)]
 fn later<T: Versioned + Default + PartialEq>(value: &T, since: FormatVersion, key: &str) -> Need {
     let own = (*value != T::default()).then(|| (since, key.to_owned()));
     own.max(value.needs().map(below(key)))
@@ -121,7 +117,7 @@ structs! {
         connections secrets ppks private_keys acme authorities former_authorities pools interfaces
         retransmit radius gateways users access = ""
         alerts algorithms
-    };
+    } since THIRD { managed };
     AlertPolicy { webhook authorities = "cacert" heartbeat };
     GatewayConfig[name] { id outer inner forwarded hook shared };
     ForwardedPorts { ike_port nat_port };
@@ -281,6 +277,8 @@ impl<T: Versioned> Versioned for Vec<T> {
     }
 }
 
+values!(ManagedEntries);
+
 impl Versioned for Patch {
     fn needs(&self) -> Need {
         let of_step = |step: &Step| match step {
@@ -289,6 +287,7 @@ impl Versioned for Patch {
             Step::Connection(_) | Step::Secret(_) => None,
             Step::User(_, user) => user.needs(),
             Step::Rest(policy) => policy.needs(),
+            Step::Managed(..) => Some((FormatVersion::THIRD, "managed".to_owned())),
         };
         self.0.iter().filter_map(of_step).max()
     }

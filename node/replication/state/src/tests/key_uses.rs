@@ -5,6 +5,7 @@ use crate::{
     BackupRecord, Compromise, KeyId, KeyNeeded, MAX_BACKUPS_PER_KEY, MemberKeys, Refusal,
     SecretPurpose,
 };
+use evergate_ike::policy::Managed;
 
 const OLD: KeyId = KeyId([1; 8]);
 const NEW: KeyId = KeyId([2; 8]);
@@ -177,4 +178,21 @@ fn restores_keep_the_records_within_their_limits() {
     assert_eq!(state.backups().len(), MAX_BACKUPS_PER_KEY);
     assert_eq!(state.unlisted_backups(own.key), 1);
     assert_eq!(state.backups()[0].file, "/".repeat(crate::MAX_NAME));
+}
+
+#[test]
+fn a_recovery_keeps_the_controllers_entries_and_a_restore_gives_them_to_the_operator() {
+    let mut state = two();
+    let mut policy = Policy::default();
+    policy.managed.insert("alerts", "", Managed::default());
+    let set = Command::SetPolicy {
+        expected: state.policy_version(),
+        policy: Arc::new(policy),
+        author: String::new(),
+    };
+    apply(&mut state, set);
+    let recovered = state.next_generation();
+    assert!(recovered.policy().managed.has("alerts", ""));
+    let restored = recovered.restored_from(&state.backups()[0]);
+    assert!(restored.policy().managed.is_empty());
 }

@@ -118,6 +118,7 @@ fn begin() -> Vec<Command> {
     ];
     for (expected, before, after, confirm_within) in changes {
         let proposal = PolicyProposal {
+            keeps_trial: false,
             expected,
             before,
             after,

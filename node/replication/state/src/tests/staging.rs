@@ -40,6 +40,7 @@ fn sites(numbers: Range<usize>) -> Policy {
 
 fn proposal(state: &State, after: Policy) -> PolicyProposal {
     PolicyProposal {
+        keeps_trial: false,
         expected: state.policy_version(),
         before: Arc::clone(state.policy()),
         after: Arc::new(after),

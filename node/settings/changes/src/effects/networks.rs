@@ -5,7 +5,7 @@ use evergate_ike::{
     policy::{Policy, Pool},
     protected_prefixes::ProtectedPrefixes,
 };
-use evergate_model::selector::SelectorTemplate;
+use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use evergate_proto::admin::{PolicyEffect, PolicyEffectKind};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -33,6 +33,22 @@ impl Protection {
     }
 }
 
+/// The networks as text. A pool's range is named as one, since it can take a dozen prefixes.
+fn named(mut networks: BTreeSet<IpNet>, policy: &Policy) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for pool in policy.pools.iter().filter(|pool| pool.dhcp.is_none()) {
+        let range = TrafficSelector::addresses(pool.first, pool.last).networks();
+        if range.len() > 1 && range.iter().all(|net| networks.contains(net)) {
+            for net in &range {
+                networks.remove(net);
+            }
+            all.insert(format!("{}-{}", pool.first, pool.last));
+        }
+    }
+    all.extend(networks.iter().map(IpNet::to_string));
+    all
+}
+
 pub(super) fn effects(
     before: &Policy,
     after: &Policy,
@@ -53,6 +69,7 @@ pub(super) fn effects(
     candidates.retain(|net| former.has(*net) != coming.has(*net));
     let (captured, unprotected): (BTreeSet<IpNet>, _) =
         candidates.into_iter().partition(|net| coming.has(*net));
+    let (captured, unprotected) = (named(captured, after), named(unprotected, before));
     let unprotected = effect(PolicyEffectKind::Unprotected, &unprotected, |list| {
         format!("packets to {list} lose their protection, and can leave in the clear")
     });

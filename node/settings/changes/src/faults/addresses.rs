@@ -2,20 +2,20 @@
 //! tunnels, and so would cut such a host off for everybody.
 
 use super::Fault;
+use crate::Guard;
 use evergate_config::PolicyTable;
 use evergate_ike::policy::Policy;
 use std::{cell::LazyCell, collections::HashMap, net::IpAddr};
 
 /// The addresses that a policy shows to be those of other hosts.
-pub struct Servers<'a> {
+struct Servers<'a> {
     policy: &'a Policy,
     /// The single hosts that rules lead to, each with the name of such a rule.
     in_rules: HashMap<IpAddr, &'a str>,
 }
 
 impl<'a> Servers<'a> {
-    /// Collects the addresses.
-    pub fn of(policy: &'a Policy) -> Self {
+    fn of(policy: &'a Policy) -> Self {
         let mut in_rules = HashMap::new();
         for rule in policy.access.rules.iter() {
             let hosts = rule.to.iter().filter(|to| to.start == to.end);
@@ -25,7 +25,7 @@ impl<'a> Servers<'a> {
     }
 
     /// Says why no user can have this fixed address; `None` if one can.
-    pub fn objection(&self, address: IpAddr) -> Option<String> {
+    fn objection(&self, address: IpAddr) -> Option<String> {
         let whose = self.owner(address)?;
         Some(format!(
             "{address} {whose}: as a fixed address it would cut that host off, expected an address \
@@ -60,6 +60,12 @@ pub(super) fn added<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<
         let mut new = user.addresses.iter().filter(|a| !had.contains(a));
         let objection = new.find_map(|address| servers.objection(*address))?;
         let text = format!("user {name:?}: {objection}");
-        Some(Fault::new(PolicyTable::Users, name, &["addresses"], text))
+        Some(Fault::new(
+            Guard::ServerAddress,
+            PolicyTable::Users,
+            name,
+            &["addresses"],
+            text,
+        ))
     })
 }

@@ -8,11 +8,10 @@ mod addresses;
 mod networks;
 mod rules;
 
-pub use addresses::Servers;
-pub use rules::EVERYBODY;
-pub(crate) use rules::shadowed;
+pub(crate) use rules::{partly_shadowed, shadowed};
 
-use evergate_config::{Config, PolicyTable, Problem, edit::FieldError};
+use crate::Guard;
+use evergate_config::{Config, HostBits, PolicyTable, Problem, edit::FieldError};
 use evergate_ike::policy::Policy;
 
 evergate_catalog::limits! {
@@ -24,6 +23,8 @@ evergate_catalog::limits! {
 /// A fault, and the entry that is to blame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
+    /// The guard that has found it.
+    pub guard: Guard,
     /// The table of the entry.
     pub table: PolicyTable,
     /// The name of the entry.
@@ -35,8 +36,15 @@ pub struct Fault {
 }
 
 impl Fault {
-    fn new(table: PolicyTable, name: &str, keys: &[&str], text: String) -> Self {
+    pub(crate) fn new(
+        guard: Guard,
+        table: PolicyTable,
+        name: &str,
+        keys: &[&str],
+        text: String,
+    ) -> Self {
         Self {
+            guard,
             table,
             name: name.to_owned(),
             keys: keys.iter().copied().map(str::to_owned).collect(),
@@ -68,4 +76,21 @@ pub fn added_faults(before: &Policy, after: &Policy) -> Vec<Fault> {
 /// The first faults of a policy.
 pub fn faults_of(policy: &Policy) -> Vec<Fault> {
     added_faults(&Policy::default(), policy)
+}
+
+/// The first faults of a file.
+pub fn faults_of_file(config: &Config) -> Vec<Fault> {
+    let mut all = faults_of(&config.policy);
+    all.extend(of_host_bits(&config.host_bits, &Policy::default()));
+    all
+}
+
+/// The destinations with host bits that a policy does not have yet.
+pub(crate) fn of_host_bits(all: &[HostBits], before: &Policy) -> Vec<Fault> {
+    let new = all.iter().filter(|found| found.is_new_to(before));
+    let fault = |HostBits { rule, text, .. }: &HostBits| {
+        let text = format!("rule {rule:?}: {text}");
+        Fault::new(Guard::HostBits, PolicyTable::Access, rule, &[], text)
+    };
+    new.take(MAX_FAULTS).map(fault).collect()
 }

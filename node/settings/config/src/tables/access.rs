@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use evergate_ike::policy::{
-    AccessRule, Audience, ChildConfig, ChildMode, Connection, Quota, Source, StartAction,
+    AccessRule, Audience, ChildConfig, ChildMode, Connection, Policy, Quota, Source, StartAction,
 };
 use evergate_model::{
     UnixMillis,
@@ -247,6 +247,28 @@ fn obstacle(child: &ChildConfig) -> Option<&'static str> {
         .find_map(|(applies, why)| applies.then_some(why))
 }
 
+/// A destination of a rule that is written with host bits. The policy has only its network.
+#[derive(Clone, Debug)]
+pub struct HostBits {
+    /// The name of the rule.
+    pub rule: String,
+    selector: TrafficSelector,
+    /// Both readings.
+    pub text: String,
+}
+
+impl HostBits {
+    /// Whether the rule lacks this destination in a policy.
+    pub fn is_new_to(&self, policy: &Policy) -> bool {
+        let mut same = policy
+            .access
+            .rules
+            .iter()
+            .filter(|old| old.name == self.rule);
+        !same.any(|old| old.to.contains(&self.selector) || old.from.contains(&self.selector))
+    }
+}
+
 impl Validator<'_> {
     pub(crate) fn access_rules(&mut self, tables: Named<AccessTable>) -> Vec<AccessRule> {
         self.at_most(&tables, MAX_ACCESS_RULES, "access");
@@ -273,8 +295,8 @@ impl Validator<'_> {
         rules.collect()
     }
 
-    /// Refuses a host that is written with the prefix of its network, which would open all of that.
-    /// Where no policy in force is known, or it has this destination already, that is a warning.
+    /// Notes each host that is written with the prefix of its network, which would open all of
+    /// that. It is an error if the policy in force is known, and lacks that destination.
     fn destinations(&mut self, rule: &str, all: Vec<Spanned<Destination>>) -> Vec<TrafficSelector> {
         for destination in &all {
             let Destination {
@@ -284,18 +306,21 @@ impl Validator<'_> {
             else {
                 continue;
             };
-            let has = |old: &AccessRule| {
-                old.name == rule && (old.to.contains(selector) || old.from.contains(selector))
-            };
-            let severity = match self.present {
-                Some(present) if !present.access.rules.iter().any(has) => Severity::Error,
-                _ => Severity::Warning,
-            };
             let (host, network) = (net.addr(), net.trunc());
             let what = format!(
                 "{net} can be read in two ways, expected {host} for that host, or {network} for its whole network"
             );
+            let found = HostBits {
+                rule: rule.to_owned(),
+                selector: *selector,
+                text: what.clone(),
+            };
+            let severity = match self.present {
+                Some(present) if found.is_new_to(present) => Severity::Error,
+                _ => Severity::Warning,
+            };
             self.problem(destination.span(), severity, what);
+            self.host_bits.push(found);
         }
         all.into_iter()
             .map(|one| one.into_inner().selector)

@@ -4,6 +4,7 @@ mod claimant;
 mod contest;
 
 use super::Fault;
+use crate::Guard;
 use claimant::Claimant;
 use contest::{Contested, contested};
 use evergate_ike::policy::{Connection, Policy};
@@ -105,5 +106,5 @@ fn fault(suspect: Claimant<'_>, rival: Claimant<'_>, contested: &Contested<'_>) 
         Claimant::Gateway(_) => &["inner"],
     };
     let (table, name) = suspect.id();
-    Fault::new(table, name, keys, text)
+    Fault::new(Guard::Overlap, table, name, keys, text)
 }

@@ -19,17 +19,17 @@ use axum::{
     Router,
     routing::{get, post},
 };
-use evergate_proto::admin::{
-    ExplainAccessRequest, ExplainAccessResponse, ListResourcesRequest, RemoteAccess, Role,
+use evergate_proto::{
+    EVERYBODY,
+    admin::{
+        ExplainAccessRequest, ExplainAccessResponse, ListResourcesRequest, RemoteAccess, Role,
+    },
 };
 
 const RULES: (&str, &str) = ("/rules", "Rules");
 
 /// The table of the policy.
 const KIND: &str = "access";
-
-/// The rule that the portal begins with. It shadows narrower ones.
-const EVERYBODY: &str = "everybody";
 
 /// The fields of the form that are keys of a rule.
 const FIELDS: [&str; 6] = ["name", "users", "groups", "to", "expires", "sources"];

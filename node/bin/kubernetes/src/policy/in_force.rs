@@ -1,0 +1,150 @@
+//! The policy in force, and the part of it that each source falls back to.
+//!
+//! A source whose new contents cannot be applied keeps the entries that it has in force. Their keys
+//! and certificates stay at the member, and the document refers to them. Whatever the new contents
+//! say to take access away is done all the same.
+
+use super::{
+    document::Document,
+    fragment::{Entry, Fragment},
+    merge::Offer,
+};
+use crate::member::{LocalMember, within};
+use evergate_config::{PolicyTable, parse_local, parse_table};
+use evergate_ike::policy::Policy;
+use evergate_proto::admin::{ListResourcesRequest, Resource, settings::Text};
+use futures::TryStreamExt;
+use std::{collections::HashMap, path::Path, time::Duration};
+use toml::Value;
+
+/// The deadline for listing the policy.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The entries of the policy in force, each with the name of its object, which may be empty.
+#[derive(Default)]
+pub(super) struct InForce {
+    entries: Vec<(Entry, String)>,
+    /// The objects that have an entry which the operator has disabled, each with its name.
+    pub(super) held_down: Vec<(String, String)>,
+}
+
+/// Whether the removal of an entry takes access away.
+fn grants_access(entry: &Entry) -> bool {
+    entry.is_credential() || matches!(entry.table, "connections" | "access" | "oidc")
+}
+
+impl InForce {
+    pub(super) async fn read(member: &LocalMember) -> anyhow::Result<Self> {
+        let request = within(DEADLINE, ListResourcesRequest::default());
+        let listed = member.admin().list_resources(request).await?;
+        Self::of(listed.into_inner().try_collect().await?)
+    }
+
+    pub(super) fn of(resources: Vec<Resource>) -> anyhow::Result<Self> {
+        let mut all = Self::default();
+        for resource in resources {
+            let kind: PolicyTable = resource.kind.parse()?;
+            let Some(Text::Toml(text)) = resource.settings.and_then(|own| own.text) else {
+                anyhow::bail!("the member lists a resource without settings in TOML");
+            };
+            let mut settings = parse_table(&text)?;
+            // The member does that by itself, and only for as long as the operator wants it.
+            if resource.held_down {
+                settings.remove("disabled");
+                all.held_down
+                    .push((resource.managed_by.clone(), resource.name.clone()));
+            }
+            let entries = match kind.has_names() {
+                true => vec![(resource.name, settings.into())],
+                false => settings.into_iter().collect(),
+            };
+            let table = kind.key();
+            let owned = |(name, value)| (Entry { table, name, value }, resource.managed_by.clone());
+            all.entries.extend(entries.into_iter().map(owned));
+        }
+        Ok(all)
+    }
+
+    /// Whether the policy says who owns its entries. Before that, all are the controller's.
+    fn is_adopted(&self) -> bool {
+        self.entries.iter().any(|(_, object)| !object.is_empty())
+    }
+
+    /// The entries that each source keeps if its new contents cannot be applied.
+    pub(super) fn kept_by(&self, offers: &[&Offer]) -> Vec<Vec<Entry>> {
+        let mut defining = HashMap::<_, Vec<(usize, &Entry)>>::new();
+        for (source, offer) in offers.iter().enumerate() {
+            for entry in offer.versions.iter().flatten().flat_map(|f| &f.entries) {
+                defining
+                    .entry(entry.key())
+                    .or_default()
+                    .push((source, entry));
+            }
+        }
+        let objects = offers.iter().map(|offer| &offer.object);
+        let sources = HashMap::<&String, usize>::from_iter(objects.zip(0..));
+        let is_adopted = self.is_adopted();
+        let mut all = Vec::from_iter(offers.iter().map(|_| Vec::new()));
+        for (entry, object) in &self.entries {
+            if is_adopted && object.is_empty() {
+                continue;
+            }
+            let owner = sources.get(object).copied();
+            let defining = defining.get(&entry.key()).map_or(&[][..], Vec::as_slice);
+            let of_owner = defining.iter().find(|(source, _)| Some(*source) == owner);
+            if let Some(&(source, new)) = of_owner.or(defining.first()) {
+                all[source].push(beside(entry, new));
+                continue;
+            }
+            let keeper = match is_adopted {
+                true => owner.filter(|&at| offers[at].is_unreadable() || !grants_access(entry)),
+                false => offers.iter().position(|offer| offer.may_define(entry)),
+            };
+            if let Some(source) = keeper {
+                all[source].push(entry.clone());
+            }
+        }
+        all
+    }
+
+    /// The operator's entries.
+    pub(super) fn of_operator(&self) -> impl Iterator<Item = &Entry> {
+        let is_adopted = self.is_adopted();
+        let own = self.entries.iter();
+        let own = own.filter(move |(_, object)| is_adopted && object.is_empty());
+        own.map(|(entry, _)| entry)
+    }
+
+    /// A policy with the operator's connections, without their keys and certificates.
+    pub(super) fn operators_connections(&self) -> Policy {
+        let own = self.of_operator().filter(|e| e.table == "connections");
+        let mut entries = Vec::from_iter(own.cloned());
+        if entries.is_empty() {
+            return Policy::default();
+        }
+        let all = self.entries.iter().map(|(entry, _)| entry);
+        let named = all.filter(|e| !matches!(e.table, "connections" | "users" | "portal"));
+        entries.extend(named.cloned());
+        let fragment = Fragment {
+            entries,
+            ..Fragment::default()
+        };
+        let text = Document::new(&[(0, &fragment)]).text;
+        let parsed = parse_local(&text.into(), Path::new(""));
+        parsed.map(|(config, _)| config.policy).unwrap_or_default()
+    }
+}
+
+/// An entry in force, under the spelling of its `new` version, and disabled if that is.
+fn beside(entry: &Entry, new: &Entry) -> Entry {
+    let mut value = entry.value.clone();
+    if new.is_disabled()
+        && let Some(settings) = value.as_table_mut()
+    {
+        settings.insert("disabled".to_owned(), Value::Boolean(true));
+    }
+    Entry {
+        value,
+        ..new.clone()
+    }
+}
