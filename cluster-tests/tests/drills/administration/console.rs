@@ -308,6 +308,44 @@ fn revocations_end_sessions(trio: &Trio, console: &Console, here: usize) -> Resu
     Ok(())
 }
 
+/// Checks that a form leaves alone what a colleague has changed in the fields that were not edited.
+fn forms_keep_other_changes(alice: &Client, member: &Member) -> Result<()> {
+    let ctl = |line: &str| member.ctl(&Vec::from_iter(line.split(' ')));
+    let hidden = |page: String| {
+        let tags = page
+            .split('<')
+            .filter(|tag| tag.contains("type=\"hidden\""));
+        let pair = |tag| Some([attribute(tag, "name")?, attribute(tag, "value")?].join("="));
+        Vec::from_iter(tags.filter_map(pair)).join("&")
+    };
+    ctl("user add dora --no-password")?;
+    let path = "/people/dora/edit";
+    let opened = hidden(alice.page(path)?);
+    ctl("user set dora --address 10.98.0.7")?;
+    let conflict = alice
+        .post(path, &format!("{opened}&password=a-new-password"))?
+        .text();
+    ensure!(conflict.contains("addresses=10.98.0.7"), "{conflict}");
+    let again = format!("{}&password=a-new-password", hidden(conflict));
+    alice.post(path, &again)?.has_status(303)?;
+    ensure!(ctl("user list")?.contains("10.98.0.7"));
+
+    ctl("site add oslo --peer 192.0.2.70 --local-net 10.10.2.0/24 --remote-net 10.70.0.0/24")?;
+    let path = "/connections/oslo/edit";
+    let opened = hidden(alice.page(path)?);
+    ctl("site set oslo --remote-net 10.71.0.0/24")?;
+    let input = "peer=192.0.2.71&remote_networks=10.70.0.0/24&local_networks=10.10.2.0/24";
+    let review = alice.post(path, &format!("{opened}&{input}"))?.text();
+    let consent = format!("{}&{input}&apply=1", hidden(review));
+    alice.post(path, &consent)?.has_status(303)?;
+    let site = ctl("get connection oslo")?;
+    ensure!(
+        site.contains("10.71.0.0/24") && site.contains("192.0.2.71"),
+        "{site}"
+    );
+    ctl("site remove oslo").map(drop)
+}
+
 /// Checks that a change is applied only as it was reviewed, and that a review names who loses.
 fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
     let csrf = alice.csrf()?;
@@ -399,6 +437,7 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
     for path in tour::pages(member, &tunnel)? {
         ensure!(!alice.page(&path)?.contains(SECRET), "{path} has the key");
     }
+    forms_keep_other_changes(&alice, member)?;
     reviews_hold(&alice, member)?;
     revocations_end_sessions(&trio, &console, here)?;
 

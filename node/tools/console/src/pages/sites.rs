@@ -199,28 +199,50 @@ fn show_existing(visit: &Visit, task: Task<'_>, site: Site) -> Page {
     )
 }
 
+/// The fields of a site's form, each with the hidden one that has its first value.
+const EDITABLE: [(&str, &str); 4] = [
+    ("peer", "first_peer"),
+    ("peer_id", "first_peer_id"),
+    ("remote_networks", "first_remote_networks"),
+    ("local_networks", "first_local_networks"),
+];
+
+/// Whether the person has edited a field. The others are not sent, so that what a colleague has
+/// changed in them stays.
+fn is_edited(form: &Fields, field: &str) -> bool {
+    let mut own = EDITABLE.iter().filter(|(own, _)| *own == field);
+    own.all(|(_, first)| form.all(first).next().is_none() || form.get(first) != form.get(field))
+}
+
 async fn edit_form(visit: Visit, Path(name): Path<String>) -> Page {
     visit.needs(Role::Administrator)?;
     let site = site_named(&visit, &name).await?;
-    let form = Fields::from([
-        ("peer", site.peer.clone()),
-        ("peer_id", site.peer_id.clone()),
-        ("remote_networks", site.remote_networks.join(", ")),
-        ("local_networks", site.local_networks.join(", ")),
-    ]);
+    let values = [
+        site.peer.clone(),
+        site.peer_id.clone(),
+        site.remote_networks.join(", "),
+        site.local_networks.join(", "),
+    ];
+    let mut form = Fields::default();
+    for ((field, first), value) in EDITABLE.into_iter().zip(values) {
+        form.add(field, &value);
+        form.add(first, &value);
+    }
     show_existing(&visit, editing(&name, &form), site)
 }
 
 async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> Page {
     visit.needs(Role::Administrator)?;
     let site = site_named(&visit, &name).await?;
+    let text = |field| is_edited(&form, field).then(|| form.get(field).to_owned());
+    let words = |field| text(field).map_or(Vec::new(), |_| form.words(field));
     let call = |options| {
         let request = UpdateSiteRequest {
             name: name.clone(),
-            peer: Some(form.get("peer").to_owned()),
-            peer_id: Some(form.get("peer_id").to_owned()),
-            remote_networks: form.words("remote_networks"),
-            local_networks: form.words("local_networks"),
+            peer: text("peer"),
+            peer_id: text("peer_id"),
+            remote_networks: words("remote_networks"),
+            local_networks: words("local_networks"),
             secret: form.exact("secret").to_owned(),
             options: Some(options),
         };
@@ -232,7 +254,7 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
         ("--peer", "peer", &site.peer),
         ("--peer-id", "peer_id", &site.peer_id),
     ] {
-        if form.get(field) != before {
+        if is_edited(&form, field) && form.get(field) != before {
             command = command.word(option).word(form.get(field));
         }
     }

@@ -1,5 +1,6 @@
 //! Remote access: people, their devices, the rules, and how they sign in.
 
+mod colleagues;
 mod devices;
 mod people;
 mod providers;

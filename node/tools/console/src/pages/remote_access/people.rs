@@ -1,6 +1,6 @@
 //! The users of remote access.
 
-use super::group_choices;
+use super::{colleagues, group_choices};
 use crate::pages::{
     Console, Failure, Page, all,
     command::Command,
@@ -21,9 +21,10 @@ use axum::{
 };
 use evergate_proto::admin::{
     self, AddUserRequest, AddressHolding, EndSignInRequest, GetPersonRequest, IkeSa,
-    InviteUserRequest, ListAddressHistoryRequest, ListSasRequest, ListUsersRequest, RemoteAccess,
-    RemoveUserRequest, Replacement, Restriction, Role, UpdateUserRequest, User,
+    InviteUserRequest, ListAddressHistoryRequest, ListSasRequest, ListUsersRequest, LostAccess,
+    RemoteAccess, RemoveUserRequest, Replacement, Restriction, Role, UpdateUserRequest, User,
 };
+use std::collections::BTreeSet;
 use tonic::{Code, Status};
 
 /// The fields of the form, which have the names of the API.
@@ -169,6 +170,8 @@ struct PersonForm<'a> {
     task: Task<'a>,
     state: RemoteAccess,
     is_new: bool,
+    /// The position in the audit log up to which the form shows what others have changed.
+    audited: u64,
 }
 
 /// Shows the form. `existing` is the user that is changed.
@@ -186,6 +189,11 @@ async fn form_page(
     };
     task.outcome(failed.map_or(Ok(()), Err), &FIELDS)?;
     let is_new = existing.is_none();
+    let audited = colleagues::position(visit).await?;
+    if let Some((name, after)) = existing.zip(form.number("audited")?) {
+        let changes = colleagues::changes(visit, name, after).await?;
+        task.problems.general.extend(changes);
+    }
     visit.render_as(
         task.problems.status(),
         &PersonForm {
@@ -193,6 +201,7 @@ async fn form_page(
             task,
             state,
             is_new,
+            audited,
         },
     )
 }
@@ -204,11 +213,17 @@ async fn new_form(visit: Visit) -> Page {
 
 async fn edit_form(visit: Visit, Path(name): Path<String>) -> Page {
     visit.needs(Role::Administrator)?;
+    let audited = colleagues::position(&visit).await?;
     let user = find(&visit, &name).await?;
     let user = user.ok_or_else(|| Failure::not_found("There is no such person."))?;
-    let mut form = Fields::from([("addresses", user.addresses.join(", "))]);
+    let mut form = Fields::from([
+        ("audited", audited.to_string()),
+        ("addresses", user.addresses.join(", ")),
+        ("first_addresses", user.addresses.join(", ")),
+    ]);
     for group in &user.groups {
         form.add("groups", group);
+        form.add("first_groups", group);
     }
     form_page(&visit, Some(&name), &form, None).await
 }
@@ -219,6 +234,17 @@ fn password(form: &Fields) -> Option<String> {
 
 fn groups(form: &Fields) -> Vec<String> {
     form.all("groups").map(str::to_owned).collect()
+}
+
+/// Leads to the page of a user after a change, and says what that does.
+fn changed(user: &User, outcome: &str) -> Page {
+    let mut sentences = vec![outcome.to_owned()];
+    if let Some(applied) = &user.applied {
+        sentences.extend(applied.effects.iter().map(|e| show::sentence(&e.text)));
+        let ended = |loss: &LostAccess| format!("A tunnel ends: {}.", loss.reason);
+        sentences.extend(applied.losses.iter().map(ended));
+    }
+    done(&path_of(&user.name), &sentences.join(" "))
 }
 
 async fn add(Submitted(visit, form): Submitted) -> Page {
@@ -238,7 +264,7 @@ async fn add(Submitted(visit, form): Submitted) -> Page {
             expires_at_ms: None,
         };
         let user = one(visit.api().add_user(request)).await;
-        user.map(|user| done(&path_of(&user.name), "The person is added."))
+        user.map(|user| changed(&user, "The person is added."))
     };
     match added {
         Ok(page) => page,
@@ -247,19 +273,26 @@ async fn add(Submitted(visit, form): Submitted) -> Page {
 }
 
 async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> Page {
+    if let Some(after) = form.number("audited")?
+        && !colleagues::changes(&visit, &name, after).await?.is_empty()
+    {
+        return form_page(&visit, Some(&name), &form, None).await;
+    }
+    // Only what the person has edited is sent, so that a colleague's change of the rest stays.
+    let edited = |items: Vec<String>, first: Vec<String>| {
+        let is_same = BTreeSet::from_iter(&items) == BTreeSet::from_iter(&first);
+        (!is_same).then_some(Replacement { items })
+    };
+    let first_groups = form.all("first_groups").map(str::to_owned).collect();
     let request = UpdateUserRequest {
         name: name.clone(),
         password: password(&form),
-        groups: Some(Replacement {
-            items: groups(&form),
-        }),
-        addresses: Some(Replacement {
-            items: form.words("addresses"),
-        }),
+        groups: edited(groups(&form), first_groups),
+        addresses: edited(form.words("addresses"), form.words("first_addresses")),
         ..UpdateUserRequest::default()
     };
     match one(visit.api().update_user(request)).await {
-        Ok(_) => done(&path_of(&name), "The change is in force."),
+        Ok(user) => changed(&user, "The change is in force."),
         Err(status) => form_page(&visit, Some(&name), &form, Some(status)).await,
     }
 }
