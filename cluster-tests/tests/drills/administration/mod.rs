@@ -4,6 +4,7 @@ mod api;
 pub(crate) mod console;
 mod documents;
 mod door;
+mod effects;
 mod events;
 mod hooks;
 mod manual;
