@@ -131,11 +131,7 @@ impl Log {
         for id in 0..setup.serving() {
             commands.extend(Change::Register(process(id, 1)).commands(0));
         }
-        commands.push(Command::SetPolicy {
-            expected: 0,
-            policy: policy.into(),
-            author: String::new(),
-        });
+        commands.push(Command::unguarded_policy(0, policy.into()));
         commands.extend(Change::HandOver(0, process(0, 1)).commands(0));
         let sa = samples::established(vec![samples::child(SPI)]);
         let records = vec![samples::record(1, Phase::Established(sa.into())).into()];

@@ -365,11 +365,14 @@ impl ::prost::Name for RemoveUserRequest {
         "/evergate.admin.v1.RemoveUserRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveUserResponse {
     /// Whether the name was known, also as that of a removed user.
     #[prost(bool, tag = "1")]
     pub known: bool,
+    /// What the removal has done: the SAs that lose their access, and the other effects.
+    #[prost(message, optional, tag = "2")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
 }
 impl ::prost::Name for RemoveUserResponse {
     const NAME: &'static str = "RemoveUserResponse";
@@ -403,7 +406,7 @@ impl ::prost::Name for InviteUserRequest {
         "/evergate.admin.v1.InviteUserRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InviteUserResponse {
     /// The link. It is shown once, and kept nowhere.
     #[prost(string, tag = "1")]
@@ -411,6 +414,9 @@ pub struct InviteUserResponse {
     /// When the link expires: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub expires_at_ms: u64,
+    /// What adding the user has done; absent if the user existed.
+    #[prost(message, optional, tag = "3")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
 }
 impl ::prost::Name for InviteUserResponse {
     const NAME: &'static str = "InviteUserResponse";
@@ -2578,9 +2584,12 @@ pub struct ManagedEntry {
     /// The kind and the name of the object, such as "VpnConnection branch".
     #[prost(string, tag = "3")]
     pub object: ::prost::alloc::string::String,
-    /// Whether the entry, if it is new, may end the tunnels of other entries by taking their peers.
+    /// Whether the entry may cut off the peers of other entries, or have a first hook that cannot run.
     #[prost(bool, tag = "4")]
     pub force: bool,
+    /// The keys of the entry that name Secrets with peers' credentials, in TOML. They are only stored.
+    #[prost(string, tag = "5")]
+    pub secret_keys: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ManagedEntry {
     const NAME: &'static str = "ManagedEntry";
@@ -5196,6 +5205,9 @@ pub struct Resource {
     /// Whether the entry is disabled although its object does not say so.
     #[prost(bool, tag = "6")]
     pub held_down: bool,
+    /// As in ManagedEntry, for the Kubernetes controller.
+    #[prost(string, tag = "7")]
+    pub secret_keys: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Resource {
     const NAME: &'static str = "Resource";

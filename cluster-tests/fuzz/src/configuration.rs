@@ -38,11 +38,7 @@ pub fn configuration(input: &[u8]) {
     }
     let problems = match parse(text, files()) {
         Ok(config) => {
-            let set = Command::SetPolicy {
-                author: String::new(),
-                expected: 0,
-                policy: Arc::new(config.policy),
-            };
+            let set = Command::unguarded_policy(0, Arc::new(config.policy));
             let written = postcard::to_vec(&set).expect("plain values");
             assert_eq!(
                 postcard::from_bytes(&written),

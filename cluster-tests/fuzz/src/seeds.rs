@@ -306,11 +306,7 @@ fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
                 incarnation: 1,
                 expected_epoch: 0,
             },
-            Change::SetPolicy {
-                author: String::new(),
-                expected: 0,
-                policy: Arc::new(policies()[5][1].clone()),
-            },
+            Change::unguarded_policy(0, Arc::new(policies()[5][1].clone())),
         ],
     };
     all.push(bytes(&begin));

@@ -1,7 +1,7 @@
 //! Every call of the API that changes the policy or a user.
 
 use super::{parsed, with_entry};
-use crate::harness::{Member, Result, Setup, pass, refused, scenario, secs};
+use crate::harness::{Member, Result, Setup, pass, refused, scenario, secs, until};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::{
     bad_changes::{BAD_CHANGES, BadChange, PRESENT},
@@ -38,7 +38,7 @@ fn of_controller(member: Member, more: Option<&BadChange>) -> ApplyConfigRequest
         kind: kind.to_owned(),
         name: name.to_owned(),
         object: OBJECT.to_owned(),
-        force: false,
+        ..ManagedEntry::default()
     };
     let entries = entries
         .chain([("retransmit", "")])
@@ -166,6 +166,23 @@ fn play_additions(member: Member) -> Result<()> {
     refused(enabled, BAD_CHANGES[1].verdict)
 }
 
+/// An invitation adds its user, and needs a portal.
+fn play_invitation(member: Member) -> Result<()> {
+    let for_devices = "[connections.staff]\naccess_rules = true";
+    let with_portal = present(member).replace("[connections.staff]", for_devices)
+        + "[portal]\nurl = 'https://portal.test'\nconnection = 'staff'";
+    apply(member, document(with_portal))?;
+    let request = InviteUserRequest {
+        name: "carol".to_owned(),
+        groups: vec!["stuff".to_owned()],
+        valid_for_seconds: None,
+    };
+    let invited = member.call(async |api| api.invite_user(request).await);
+    refused(invited, "did you mean")?;
+    apply(member, document(present(member) + "[portal]"))?;
+    Ok(())
+}
+
 /// The calls that change or remove entries, once those are the controller's.
 fn play_trespasses(member: Member) -> Result<()> {
     let (kind, name) = ("connections".to_owned(), "acme".to_owned());
@@ -189,6 +206,10 @@ fn play_trespasses(member: Member) -> Result<()> {
         connection: "staff".to_owned(),
         ..EnablePortalRequest::default()
     };
+    let dave = RemoveUserRequest {
+        name: "dave".to_owned(),
+        forget: false,
+    };
     let other = present(member).replace("198.51.100.76", "198.51.100.78");
     for answer in [
         apply(member, document(other)).map(drop),
@@ -204,6 +225,9 @@ fn play_trespasses(member: Member) -> Result<()> {
             .map(drop),
         member
             .call(async |api| api.enable_portal(portal).await)
+            .map(drop),
+        member
+            .call(async |api| api.remove_user(dave).await)
             .map(drop),
     ] {
         let code = answer.as_ref().map_err(Status::code);
@@ -264,10 +288,12 @@ fn every_call_refuses_every_bad_change() -> Result<()> {
         for change in BAD_CHANGES {
             play(member, change).context(change.guard)?;
         }
+        // The audit log has a quota for refusals.
+        pass(secs(60));
         play_additions(member)?;
         ensure!(member.status()?.policy_version == version);
+        play_invitation(member)?;
         apply(member, of_controller(member, None))?;
-        // The audit log has a quota for refusals.
         pass(secs(60));
         play_trespasses(member)?;
         pass(secs(1));
@@ -275,9 +301,7 @@ fn every_call_refuses_every_bad_change() -> Result<()> {
         let request = ListAuditEntriesRequest::default();
         let audit = member.list(async |api| api.list_audit_entries(request).await)?;
         let refusals = audit.into_iter().filter(|entry| entry.code != Some(0));
-        let mut played = BTreeSet::from_iter(refusals.map(|entry| entry.call));
-        // It is refused before it has anything to audit.
-        played.insert("EnableRemoteAccess".to_owned());
+        let played = BTreeSet::from_iter(refusals.map(|entry| entry.call));
         assert_eq!(played, calls_with_a_review()?);
         cluster.keeps(&tunnel)
     })
@@ -310,6 +334,7 @@ fn a_new_object_takes_the_peer_of_a_tunnel_only_by_force() -> Result<()> {
                 name: "other".to_owned(),
                 object: "ConfigMap other".to_owned(),
                 force,
+                ..ManagedEntry::default()
             });
             ApplyConfigRequest {
                 force: true,
@@ -320,6 +345,85 @@ fn a_new_object_takes_the_peer_of_a_tunnel_only_by_force() -> Result<()> {
         refused(apply(member, with_key(false)), "evergate.io/force")?;
         ensure!(apply(member, with_key(true))?.loss_count == 1);
         cluster.keeps(&tunnel)
+    })
+}
+
+#[test]
+fn an_objects_profile_or_pool_ends_a_tunnel_only_by_force() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        cluster.start_founders()?;
+        let [member, _, _] = cluster.hosts();
+        let mut present = of_controller(member, None);
+        present.toml = (present.toml)
+            .replace("-x25519']", "-x25519', 'default']")
+            .replace(
+                "remote.id = 'peer1'",
+                "remote.id = 'peer1'\npools = ['pool']",
+            );
+        apply(member, present.clone())?;
+        let peer = cluster.peer;
+        let with_address = "remote.id = 'gw'\nvips = ['0.0.0.0']";
+        peer.configure(
+            peer.configuration()
+                .replace("remote.id = 'gw'", with_address),
+        );
+        peer.start()?;
+        let pool = parsed(&present.toml).policy.pools[0].first.to_string();
+        let moved = present.toml.replace(&pool[..6], "10.98.");
+        let profile = present.toml.clone() + "[algorithms]\nprofile = 'post-quantum'";
+        for (toml, kind, name) in [(moved, "pools", "pool"), (profile, "algorithms", "")] {
+            let request = |force| {
+                let mut managed = present.managed.clone();
+                managed.push(ManagedEntry {
+                    kind: kind.to_owned(),
+                    name: name.to_owned(),
+                    object: OBJECT.to_owned(),
+                    force,
+                    ..ManagedEntry::default()
+                });
+                ApplyConfigRequest {
+                    managed,
+                    dry_run: true,
+                    ..document(toml.clone())
+                }
+            };
+            until(secs(30), "there is a tunnel to end", || {
+                ensure!(apply(member, request(true))?.loss_count == 1);
+                Ok(())
+            })?;
+            refused(apply(member, request(false)), "evergate.io/force")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_change_of_a_user_has_the_warnings_of_the_door() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        cluster.start_founders()?;
+        let [member, _, _] = cluster.hosts();
+        apply(member, document(present(member)))?;
+        let add = || {
+            let request = AddUserRequest {
+                name: "erin".to_owned(),
+                groups: vec!["staff".to_owned()],
+                ..AddUserRequest::default()
+            };
+            let added = member.call(async |api| api.add_user(request).await)?;
+            added.applied.context("no review")
+        };
+        ensure!(add()?.warnings.is_empty());
+        let (name, forget) = ("erin".to_owned(), false);
+        let request = RemoveUserRequest { name, forget };
+        let removed = member.call(async |api| api.remove_user(request).await)?;
+        let effects = removed.applied.context("no review")?.effects;
+        ensure!(
+            effects[0].text == "1 user will reach less: erin",
+            "{effects:?}"
+        );
+        let warnings = add()?.warnings;
+        ensure!(warnings.concat().contains("was removed"), "{warnings:?}");
+        Ok(())
     })
 }
 

@@ -43,11 +43,7 @@ impl Case {
 }
 
 fn set_policy(expected: u64, policy: Policy) -> Command {
-    Command::SetPolicy {
-        author: String::new(),
-        expected,
-        policy: Arc::new(policy),
-    }
+    Command::unguarded_policy(expected, Arc::new(policy))
 }
 
 fn with(more: &str) -> Policy {

@@ -49,11 +49,10 @@ pub(super) fn serve(member: Arc<RunningMember>) -> LocalBoxFuture<'static, Resul
     Box::pin(async move {
         let unguarded = std::mem::take(&mut *UNGUARDED.lock());
         for policy in unguarded {
-            let set = Command::SetPolicy {
-                expected: member.replica.read(State::policy_version),
-                policy: Arc::new(policy),
-                author: "an earlier release".to_owned(),
-            };
+            let set = Command::unguarded_policy(
+                member.replica.read(State::policy_version),
+                Arc::new(policy),
+            );
             member.replica.propose(vec![set]).await?;
         }
         let socket = member.state_dir.join(ADMIN_SOCKET);

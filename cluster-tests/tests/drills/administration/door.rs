@@ -85,19 +85,26 @@ fn a_bad_change_is_refused_at_every_entrance() -> Result<()> {
         ] {
             is_refused(ctl(&duo, &format!("{command} {file}")), change.verdict)?;
         }
-        // A file that cannot be parsed may show a secret, so the member leaves that to `check`.
-        let reload = || ctl(&duo, "reload --force");
-        is_refused(reload(), change.verdict)
-            .or_else(|_| is_refused(reload(), "check` tells why"))?;
+        is_refused(ctl(&duo, "reload --force"), change.verdict)?;
         fs::write(&file, &good)?;
     }
     drop(console);
-    // A member that starts with a fault in its file goes on with the policy that it has.
-    fs::write(&file, good.clone() + &BAD_CHANGES[0].toml())?;
     duo.member.stop()?;
-    duo.member.start_again(&[])?;
-    ensure!(duo.member.log()?.contains(BAD_CHANGES[0].verdict));
+    for change in BAD_CHANGES {
+        fs::write(&file, good.clone() + &change.toml())?;
+        let known = duo.member.log()?.len();
+        duo.member.spawn(&[])?;
+        until(secs(20), "the starting member gives the verdict", || {
+            Ok(duo.member.log()?[known..].contains(change.verdict))
+        })?;
+        // A member whose file is well-formed goes on with the policy that it has.
+        until(secs(20), "the member serves or has ended", || {
+            Ok(duo.member.process()?.ended()?.is_some()
+                || duo.member.status().and_then(|_| duo.member.stop()).is_ok())
+        })?;
+    }
     fs::write(&file, &good)?;
+    duo.member.start_again(&[])?;
     let misspelt = ctl(&duo, "set connection c1 children.c2.rekey_time=2h");
     is_refused(misspelt, "there is no child \"c2\"")?;
     let hook = "set connection c1 children.c1.updown=/bin/true";

@@ -1,7 +1,7 @@
 //! The controller against a real API server, with the objects and rights that the chart gives it.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::bad_changes::{BAD_CHANGES, PRESENT};
+use evergate_cluster_tests::bad_changes::{BAD_CHANGES, BadChange, PRESENT};
 use evergate_cluster_tests::cluster::{active, host, leader, serves};
 use evergate_cluster_tests::connection::{Connection, SECRET};
 use evergate_cluster_tests::duo::C1;
@@ -189,6 +189,22 @@ fn has_event(release: &Release, name: &str, text: &str) -> Result<()> {
     })
 }
 
+/// The kind and the spec of the custom resource that makes a change, if there is such a kind.
+fn as_resource(change: &BadChange) -> Result<Option<(&'static str, Value)>> {
+    let (kind, mut spec) = match change.kind {
+        "connections" => ("VpnConnection", json!({ "children": { "net": {} } })),
+        "pools" => ("VpnPool", json!({})),
+        "users" => ("VpnUser", json!({ "id": change.name })),
+        _ => return Ok(None),
+    };
+    for (key, value) in change.settings {
+        let key = key.replace("_ts", "Ts");
+        let field = key.split('.').fold(&mut spec, |at, name| &mut at[name]);
+        *field = serde_json::from_str(&value.replace('\'', "\""))?;
+    }
+    Ok(Some((kind, spec)))
+}
+
 #[drill(long)]
 fn objects_and_calls_work_side_by_side_and_meet_the_same_guards() -> Result<()> {
     let mut values = on_host_network();
@@ -202,6 +218,13 @@ fn objects_and_calls_work_side_by_side_and_meet_the_same_guards() -> Result<()> 
         has_event(&release, &name, change.verdict)?;
         has_event(&release, &name, "Invalid")?;
         release.api.kubectl(&["delete", "configmap", &name])?;
+        if let Some((kind, spec)) = as_resource(change)? {
+            release.api.apply(&resource(kind, change.name, &spec))?;
+            let object = format!("{}/{}", kind.to_lowercase(), change.name);
+            let why = release.has_condition(&object, "Accepted", false)?;
+            ensure!(why.contains(change.verdict), "{why}");
+            release.api.kubectl(&["delete", &object])?;
+        }
     }
 
     create_key(&release)?;
@@ -254,6 +277,43 @@ fn with_tunnel(members: usize, mut values: Value) -> Result<(Release, Tunnel)> {
     })?;
     let tunnel = Tunnel::establish(&mut release)?;
     Ok((release, tunnel))
+}
+
+#[drill(long)]
+fn a_rotated_key_is_withdrawn_while_its_config_map_is_not_toml() -> Result<()> {
+    let mut release = Release::install(3, on_host_network())?;
+    create_key(&release)?;
+    let sites = format!(
+        "[connections.branch]\nlocal.id = 'gw.test'\n\
+         children.net = {{ local_ts = ['10.10.2.0/24'], remote_ts = ['{}/32'] }}\n\
+         [secrets.branch]\nsecret_file = 'secrets/branch/psk'\n",
+        inside(1)[0]
+    );
+    release.api.apply(&config_map("sites", &sites))?;
+    has_event(&release, "sites", "Applied")?;
+    let tunnel = Tunnel::establish(&mut release)?;
+    release.api.apply(&config_map("sites", "[connections"))?;
+    has_event(&release, "sites", "Invalid")?;
+
+    // The next leader has never seen the name of the Secret in an object.
+    let former = leader(&mut release.members)?;
+    release.kill_pod(former)?;
+    tunnel.lives()?;
+    let set_key = |key: &str| {
+        let patch = json!({ "stringData": { "psk": key } }).to_string();
+        release
+            .api
+            .kubectl(&["patch", "secret/branch", "--patch", &patch])
+    };
+    set_key("the next key of the branch")?;
+    tunnel.ends()?;
+    ensure!(tunnel.peer.initiate(C1, C1).is_err());
+    set_key(SECRET)?;
+    until(secs(60), "the peer logs in with its key again", || {
+        tunnel.peer.initiate(C1, C1).map(|_| true)
+    })?;
+    release.lab.passed();
+    Ok(())
 }
 
 /// Calls the first member's API as docs/start/kubernetes.md says: by the name of the Service.

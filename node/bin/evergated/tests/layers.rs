@@ -89,3 +89,17 @@ fn the_daemon_links_no_tool_and_no_tool_links_the_member() {
         }
     }
 }
+
+/// Invariant 18: a crate that could name the permit could change the policy without the door.
+#[test]
+fn only_the_door_and_the_state_know_the_permit() {
+    let all = workspace().unwrap();
+    let knowing = all
+        .iter()
+        .filter(|(_, own)| own.dependencies.iter().any(|d| d == "evergate-permit"))
+        .map(|(name, _)| name);
+    assert_eq!(
+        Vec::from_iter(knowing),
+        ["evergate-changes", "evergate-state"]
+    );
+}

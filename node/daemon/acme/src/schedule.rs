@@ -161,11 +161,10 @@ mod tests {
     #[test]
     fn only_the_owner_orders_and_its_successor_continues() {
         let text = "acme.gw = { names = ['vpn.example'], accept_terms = true }";
-        let set = Command::SetPolicy {
-            expected: 0,
-            policy: Arc::new(evergate_config::parse(text, Path::new(".")).unwrap().policy),
-            author: String::new(),
-        };
+        let set = Command::unguarded_policy(
+            0,
+            Arc::new(evergate_config::parse(text, Path::new(".")).unwrap().policy),
+        );
         let next = |state: &State, me: &Owner| next(state, me, UnixMillis(0), UnixMillis(0));
         let mut state = State::new();
         let first = restart(&mut state, 1);

@@ -7,6 +7,7 @@ use evergate_config::Config;
 use evergate_member::{policy_file, running::RunningMember};
 use std::sync::Arc;
 use tokio::sync::{Mutex, Notify};
+use tonic::Status;
 
 /// The two ends of a reload that lie outside of the API.
 pub struct ReloadSignals {
@@ -14,6 +15,39 @@ pub struct ReloadSignals {
     pub hangup: Arc<Notify>,
     /// Makes the member read its cluster keys and its credentials.
     pub credentials: Arc<Notify>,
+}
+
+/// The failure of a reload.
+pub(crate) struct ReloadError {
+    /// What goes into the logs. It quotes nothing of the file.
+    pub(crate) logged: AdminError,
+    /// The first error of the file, which only the caller learns.
+    cause: Option<String>,
+}
+
+impl ReloadError {
+    fn policy_kept(why: &str, cause: Option<String>) -> Self {
+        let logged = AdminError::Refused(format!("the policy stays as it was: {why}"));
+        Self { logged, cause }
+    }
+}
+
+impl From<AdminError> for ReloadError {
+    fn from(logged: AdminError) -> Self {
+        Self {
+            logged,
+            cause: None,
+        }
+    }
+}
+
+impl From<ReloadError> for Status {
+    fn from(error: ReloadError) -> Self {
+        match error.cause {
+            Some(cause) => ReloadError::policy_kept(&cause, None).logged.into(),
+            None => error.logged.into(),
+        }
+    }
 }
 
 /// Carries out reloads, one at a time.
@@ -44,13 +78,13 @@ impl Reloader {
         loop {
             self.signals.hangup.notified().await;
             if let Err(error) = self.reload(true).await {
-                log!(ReloadFailed, "{error}");
+                log!(ReloadFailed, "{}", error.logged);
             }
         }
     }
 
     /// Reloads everything that can be reloaded, and returns a sentence about the policy.
-    pub(crate) async fn reload(&self, force: bool) -> Result<String, AdminError> {
+    pub(crate) async fn reload(&self, force: bool) -> Result<String, ReloadError> {
         let _turn = self.turn.lock().await;
         self.signals.credentials.notify_one();
         self.node.credentials.refresh_revocations().await;
@@ -68,26 +102,25 @@ impl Reloader {
         Ok(said)
     }
 
-    async fn follow_file(&self, force: bool) -> Result<String, AdminError> {
-        let kept = |why: &str| AdminError::Refused(format!("the policy stays as it was: {why}"));
-        let config = own_file(self.doctor.environment.as_ref()).await;
-        let config = config.map_err(|why| kept(&why))?;
+    async fn follow_file(&self, force: bool) -> Result<String, ReloadError> {
+        let config = own_file(self.doctor.environment.as_ref()).await?;
         let reloaded = policy_file::reload(&self.node, &config, force).await;
-        reloaded.map_err(|error| kept(&format!("{error:#}")))
+        reloaded.map_err(|error| ReloadError::policy_kept(&format!("{error:#}"), None))
     }
 }
 
-/// The member's configuration file as it is now. The error quotes nothing of the file, because it
-/// goes into the audit log.
-async fn own_file(here: Option<&HostEnvironment>) -> Result<Config, String> {
-    let file = here.and_then(|here| here.file.clone());
-    let file = file.ok_or("the member has no configuration file")?;
-    let loaded = evergate_api::blocking(move || file.load()).await;
-    loaded.map_err(|error| error.to_string())?.map_err(|invalid| {
-        format!(
+/// The member's configuration file as it is now.
+async fn own_file(here: Option<&HostEnvironment>) -> Result<Config, ReloadError> {
+    let file = here
+        .and_then(|here| here.file.clone())
+        .ok_or_else(|| ReloadError::policy_kept("the member has no configuration file", None))?;
+    let loaded = evergate_api::blocking(move || file.load()).await?;
+    loaded.map_err(|invalid| {
+        let why = format!(
             "the member cannot use its configuration file, because of {}; `evergate check` tells why",
             invalid.place
-        )
+        );
+        ReloadError::policy_kept(&why, Some(invalid.error))
     })
 }
 

@@ -163,15 +163,6 @@ impl AdminService {
         let done = self.in_turn(call.edit(change)).await?;
         self.conclude_change(done, is_dry_run).await
     }
-
-    async fn reload(&self, force: bool) -> Result<ReloadCredentialsResponse, AdminError> {
-        let mut policy = self.reloader.reload(force).await?;
-        // The files may revoke a certificate.
-        if let Some(owner) = unheard::unconfirmed(&self.node, |_| true).await.first() {
-            policy += &format!("; warning: {owner}");
-        }
-        Ok(ReloadCredentialsResponse { policy })
-    }
 }
 
 #[tonic::async_trait]
@@ -926,8 +917,17 @@ impl Admin for AdminService {
         &self,
         request: Request<ReloadCredentialsRequest>,
     ) -> Reply<ReloadCredentialsResponse> {
-        self.audited(request, |_, asked| self.reload(asked.force))
-            .await
+        self.active()?;
+        let arguments = request.get_ref().arguments();
+        let audited = Audited::begin(&self.node, &Call::of(&request)?, &arguments).await?;
+        let reloaded = self.reloader.reload(request.get_ref().force).await;
+        audited.end_with(&reloaded.as_ref().map_err(|error| error.logged.clone()));
+        let mut policy = reloaded?;
+        // The files may revoke a certificate.
+        if let Some(owner) = unheard::unconfirmed(&self.node, |_| true).await.first() {
+            policy += &format!("; warning: {owner}");
+        }
+        Ok(Response::new(ReloadCredentialsResponse { policy }))
     }
 
     async fn list_blocked(&self, _: Request<ListBlockedRequest>) -> Reply<ListBlockedResponse> {

@@ -431,11 +431,10 @@ mod tests {
         let dir = tempdir().unwrap();
         let replica = replica().await;
         assert_eq!(start(&replica, &dir, &secret("a")).await, "1a");
-        let set = Command::SetPolicy {
-            author: String::new(),
-            expected: 1,
-            policy: Arc::new(parse(&secret("b"), Path::new(".")).unwrap().policy),
-        };
+        let set = Command::unguarded_policy(
+            1,
+            Arc::new(parse(&secret("b"), Path::new(".")).unwrap().policy),
+        );
         replica.propose(vec![set]).await.unwrap();
         assert_eq!(start(&replica, &dir, &secret("a")).await, "2b");
         assert_eq!(start(&replica, &dir, &secret("c")).await, "3c");

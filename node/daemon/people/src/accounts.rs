@@ -59,22 +59,22 @@ pub async fn invite(
     }
     let groups = |state: &State| state.user_entry(&name).map(|user| user.groups.clone());
     let known = node.replica.read(groups);
-    match known {
+    let applied = match known {
         None => {
             let new = AddUserRequest {
                 name: name.clone(),
                 groups: request.groups,
                 ..AddUserRequest::default()
             };
-            users::add(node, new).await?;
+            users::add(node, new).await?.applied
         }
         // The same groups are accepted, so that a call can be repeated.
-        Some(groups) if request.groups.is_empty() || request.groups == groups => {}
+        Some(groups) if request.groups.is_empty() || request.groups == groups => None,
         Some(_) => {
             let problem = format!("user {name:?} exists: change the groups with `ctl user set`");
             return Err(AdminError::field("groups", problem));
         }
-    }
+    };
     let clock = &node.clock;
     let (token, digest) = TokenKind::Invitation.issue(&name);
     let until = clock.now() + lifetime;
@@ -87,6 +87,7 @@ pub async fn invite(
     Ok(InviteUserResponse {
         link: format!("{url}/invitation?token={token}"),
         expires_at_ms: clock.shown(until),
+        applied,
     })
 }
 

@@ -8,7 +8,7 @@ use evergate_api::{
     search::Search,
     walk,
 };
-use evergate_changes::{Change, Origin, Refused, UserChange};
+use evergate_changes::{Change, Origin, Refused, Review, UserChange};
 use evergate_handle::MemberHandle;
 use evergate_ike::{
     certificate::KnownCrls,
@@ -19,7 +19,7 @@ use evergate_proto::admin::{
     self, AddUserRequest, ApplyConfigResponse, ListUsersRequest, RemoveUserRequest,
     RemoveUserResponse, UpdateUserRequest,
 };
-use evergate_state::{Bar, Command, RecordCommand, State};
+use evergate_state::{Bar, Command, State};
 use futures::{Stream, StreamExt, future::ready, stream};
 use std::net::IpAddr;
 use zeroize::Zeroizing;
@@ -67,12 +67,7 @@ pub async fn update(
     if let (Some(at_ms), Some(user), None) = (request.expires_at_ms, &entry, request.disabled)
         && is_switch
     {
-        let change = RecordCommand::SetExpiry {
-            name: name.clone(),
-            at: expiry(at_ms),
-            entry: None,
-        };
-        commit(node, Command::ChangeRecords(Box::new(change))).await?;
+        commit(node, Command::set_expiry(name.clone(), expiry(at_ms))).await?;
         return Ok(changed(node, &name, user, false));
     }
     let is_switch = is_switch && request.expires_at_ms.is_none();
@@ -144,7 +139,9 @@ async fn disable_in_policy(node: &MemberHandle, name: &str) -> Result<admin::Use
     let change = Change::whole((version, before), policy, Origin::Edit, "UpdateUser");
     let admitted = changes::admit(&node.replica, change, KnownCrls::default()).await?;
     changes::commit(&node.replica, &admitted, None).await?;
-    Ok(changed(node, name, &user, false))
+    let applied = Some(applied(node, admitted.into_review()));
+    let shown = changed(node, name, &user, false);
+    Ok(admin::User { applied, ..shown })
 }
 
 /// Removes a user and bars the name, or lifts that bar.
@@ -155,28 +152,26 @@ pub async fn remove(
     let name = name(&request.name)?;
     let read = |state: &State| (state.user(&name).is_some(), state.bar(&name));
     let (known, bar) = node.replica.read(read);
-    match (request.forget, bar) {
+    let applied = match (request.forget, bar) {
         (false, _) => {
-            let before = added(node, &name)?;
-            let (after, expiry) = (None, None);
-            set(
-                node,
-                UserChange {
-                    name,
-                    before,
-                    after,
-                    expiry,
-                },
-            )
-            .await?;
+            let removal = UserChange {
+                before: added(node, &name)?,
+                name,
+                after: None,
+                expiry: None,
+            };
+            Some(set(node, removal).await?)
         }
-        (true, Some(Bar::Removed)) => commit(node, Command::LiftBar(name)).await?,
+        (true, Some(Bar::Removed)) => {
+            commit(node, Command::LiftBar(name)).await?;
+            None
+        }
         (true, _) => {
             let what = format!("there is no removed user {name:?}");
             return Err(AdminError::NotFound(what));
         }
-    }
-    Ok(RemoveUserResponse { known })
+    };
+    Ok(RemoveUserResponse { known, applied })
 }
 
 /// The users that a request asks for.
@@ -269,14 +264,29 @@ async fn set(node: &MemberHandle, change: UserChange) -> Result<ApplyConfigRespo
     })?;
     let (command, review) = admitted.into_parts();
     commit(node, command).await?;
-    Ok(ApplyConfigResponse {
+    Ok(applied(node, review))
+}
+
+/// What a change has done that has just been committed.
+fn applied(node: &MemberHandle, review: Review) -> ApplyConfigResponse {
+    // Each part is named, so that none is lost on the way to the caller.
+    let Review {
+        after: _,
+        changes,
+        losses,
+        loss_count,
+        effects,
+        warnings,
+    } = review;
+    ApplyConfigResponse {
         version: node.replica.read(State::policy_version),
-        changed: !review.changes.is_empty(),
-        losses: review.losses,
-        loss_count: review.loss_count,
-        effects: review.effects,
+        changed: !changes.is_empty(),
+        losses,
+        loss_count,
+        effects,
+        warnings,
         ..ApplyConfigResponse::default()
-    })
+    }
 }
 
 /// Replaces the entry of a user who has had the one `before`, and perhaps sets an expiry.

@@ -634,7 +634,7 @@ impl Connection {
 impl SharedSecret {
     /// Scores the secret against a pair of identities, ranking exact matches above patterns; `None`
     /// if it does not match.
-    fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {
+    pub fn fit(&self, local: &Identity, remote: &Identity) -> Option<u32> {
         let score = |id: &Identity| {
             self.ids
                 .iter()

@@ -35,6 +35,9 @@ pub struct Entry {
 }
 
 /// A change of the replicated state.
+///
+/// Other crates cannot write the variants that change the policy or a user. They come from
+/// functions that take a [`Permit`](evergate_permit::Permit), which only the door has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Registers a member's current process. Commands from its earlier processes are refused from
@@ -169,6 +172,7 @@ pub enum Command {
         terms: Box<evergate_ike::policy::AddressTerms>,
     },
     /// A whole new policy, as format version 1 has it.
+    #[non_exhaustive]
     SetPolicy {
         /// The version that the new policy replaces.
         expected: u64,
@@ -355,6 +359,7 @@ pub enum Command {
     /// Makes all members refuse these certificates at the administration API.
     RevokeApiCertificates(Vec<CertificateTag>),
     /// Adds, changes or removes a user.
+    #[non_exhaustive]
     SetUser {
         /// The user's name.
         name: String,
@@ -412,6 +417,7 @@ pub enum Command {
         lease: Box<evergate_ike::policy::DhcpLease>,
     },
     /// Like [`Command::SetPolicy`], but the new version must be confirmed in time.
+    #[non_exhaustive]
     TryPolicy {
         /// The version that the new policy replaces.
         expected: u64,
@@ -712,6 +718,16 @@ impl Command {
         Self::PutSas {
             epoch: 0,
             records: Vec::new(),
+        }
+    }
+
+    /// Replaces the `expected` version of the policy without any guard, as earlier releases have.
+    #[cfg(feature = "testing")]
+    pub fn unguarded_policy(expected: u64, policy: Arc<Policy>) -> Self {
+        Self::SetPolicy {
+            expected,
+            policy,
+            author: String::new(),
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::{
 };
 use evergate_ike::policy::Policy;
 use evergate_model::UnixMillis;
+use evergate_permit::Permit;
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
@@ -76,7 +77,7 @@ impl PolicyProposal {
     /// The commands that make the change. Each must be proposed after the one before it has been
     /// applied, and only the last one changes the policy. `change` is a random number, which tells
     /// the parts of this change from those of others.
-    pub fn commands(self, change: u64) -> Vec<Command> {
+    pub fn commands(self, _: Permit, change: u64) -> Vec<Command> {
         let Self {
             expected,
             before,

@@ -25,6 +25,7 @@ const OTHER_MONTHS: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordCommand {
     /// Sets the time at which a user expires.
+    #[non_exhaustive]
     SetExpiry {
         /// The user's name.
         name: String,

@@ -1,11 +1,14 @@
 //! The users of the policy and of the administration API, and the bars that outlast their entries.
 
 use crate::{
+    RecordCommand,
     command::{Command, Outcome, Refusal},
     limits::{MAX_NAME, MAX_REMOVED_USERS, MAX_USERS},
     state::State,
 };
 use evergate_ike::policy::{AccessChange, AccessShift, Policy, User};
+use evergate_model::UnixMillis;
+use evergate_permit::Permit;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,13 +78,32 @@ impl Bars {
 }
 
 impl Command {
-    /// The command that replaces the `expected` entry of a user.
-    pub fn set_user(name: String, expected: Option<User>, user: Option<User>) -> Self {
-        Self::SetUser {
-            name,
-            expected: expected.map(Box::new),
-            user: user.map(Box::new),
+    /// The command that replaces the `expected` entry of a user, or removes it. A user who stays
+    /// may get a new `expiry` in the same step; the inner `None` stands for never.
+    pub fn set_user(
+        _: Permit,
+        name: String,
+        expected: Option<User>,
+        user: Option<User>,
+        expiry: Option<Option<UnixMillis>>,
+    ) -> Self {
+        match (user, expiry) {
+            (Some(user), Some(at)) => {
+                let entry = Some((expected, user));
+                Self::ChangeRecords(Box::new(RecordCommand::SetExpiry { name, at, entry }))
+            }
+            (user, _) => Self::SetUser {
+                name,
+                expected: expected.map(Box::new),
+                user: user.map(Box::new),
+            },
         }
+    }
+
+    /// The command that changes nothing of a user but the expiry.
+    pub fn set_expiry(name: String, at: Option<UnixMillis>) -> Self {
+        let entry = None;
+        Self::ChangeRecords(Box::new(RecordCommand::SetExpiry { name, at, entry }))
     }
 }
 

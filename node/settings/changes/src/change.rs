@@ -89,13 +89,6 @@ impl Change {
         }
     }
 
-    /// Says why the change would not work, if `after` has a first hook that cannot run.
-    pub(crate) fn idle_hook(&self, after: &Policy) -> Option<String> {
-        let why = self.hook_refusal.as_ref()?;
-        (after.has_hooks() && !self.before.has_hooks())
-            .then(|| format!("the change adds a hook, and this member runs no hook: {why}"))
-    }
-
     /// The name that the history shows.
     pub(crate) fn signature(&self) -> String {
         match self.origin {

@@ -2,11 +2,12 @@
 
 use crate::{
     Change, Guard, Origin, ReadState, Refused, consent, displacement, effects::Effects, guards,
-    owners, warnings,
+    hooks, owners, warnings,
 };
 use evergate_config::changes::{self, TableChange};
 use evergate_ike::{certificate::KnownCrls, policy::Policy};
 use evergate_model::UnixMillis;
+use evergate_permit::Permit;
 use evergate_proto::admin::{LostAccess, PolicyEffect};
 use evergate_state::{Command, PolicyProposal};
 use std::sync::Arc;
@@ -52,9 +53,8 @@ impl Admitted {
     }
 
     /// The commands that make the change; see [`PolicyProposal::commands`].
-    #[expect(clippy::disallowed_methods, reason = "this is the door")]
     pub fn commands(&self, random: u64) -> Vec<Command> {
-        self.proposal.clone().commands(random)
+        self.proposal.clone().commands(Permit::issue(), random)
     }
 }
 
@@ -84,13 +84,14 @@ pub fn admit(
     if change.origin.is_attended() && !review.changes.is_empty() {
         let effects = Effects::of(state, (&change.before, &after), crls.clone(), now);
         if change.origin == Origin::Controller {
+            hooks::check_objects(&change, &after)?;
             displacement::check(state, (&change, &review), &effects.losses, crls, now)?;
         }
         state.read(|state| changes::count_sas(&mut review.changes, &change.before, state.sas()));
         let objection = consent::objection(&change, &review.changes, &effects.losses);
         let objection = objection.or_else(|| consent::revival(state, &change, &review.changes));
         let objection = objection.map(|why| (Guard::Consent, why));
-        let objection = objection.or_else(|| Some((Guard::Hook, change.idle_hook(&after)?)));
+        let objection = objection.or_else(|| Some((Guard::Hook, hooks::idle(&change, &after)?)));
         let warnings = state.read(|state| warnings::of(state, &change, &after));
         review.warnings.extend(warnings);
         effects.enter_into(&mut review, &change.before);

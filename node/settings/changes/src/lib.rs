@@ -10,6 +10,7 @@
 //! - `guards`: what is wrong with a policy for this cluster.
 //! - `effects`: the tunnels that end, and the people and networks that are affected.
 //! - `consent`: the effects that need `force`; `displacement`: the same for Kubernetes objects.
+//! - `hooks`: a first hook that cannot run.
 //! - `users`: the users that the API keeps beside the policy.
 
 /// Declares an enum with the list of its variants, so that a test can tell whether it has tried
@@ -36,6 +37,7 @@ mod door;
 pub mod effects;
 mod faults;
 mod guards;
+mod hooks;
 mod owners;
 mod read;
 mod refusal;

@@ -81,9 +81,9 @@ pub enum Refused {
         /// What the operator may do instead, as the end of a sentence.
         advice: &'static str,
     },
-    /// A Kubernetes object takes the peer of another connection.
+    /// A Kubernetes object cuts off the peer of another connection.
     #[error(
-        "this would take the peer of connection {connection:?} ({reason}); add the annotation evergate.io/force=true to apply it anyway"
+        "this would cut off a peer of connection {connection:?} ({reason}); add the annotation evergate.io/force=true to apply it anyway"
     )]
     Displaces {
         /// The name of that connection.

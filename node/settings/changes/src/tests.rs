@@ -35,11 +35,7 @@ fn apply(state: &mut State, commands: Vec<Command>) {
 /// A state whose policy has not passed the door, like that of an earlier release.
 fn state_with(text: &str) -> State {
     let mut state = State::new();
-    let set = Command::SetPolicy {
-        author: String::new(),
-        expected: 0,
-        policy: Arc::new(parsed(text)),
-    };
+    let set = Command::unguarded_policy(0, Arc::new(parsed(text)));
     apply(&mut state, vec![set]);
     state
 }

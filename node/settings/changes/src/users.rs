@@ -9,7 +9,8 @@ use evergate_ike::{
     policy::{Policy, User},
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Command, RecordCommand};
+use evergate_permit::Permit;
+use evergate_state::Command;
 use std::sync::Arc;
 
 /// A change of a user that somebody asks for.
@@ -43,7 +44,6 @@ impl AdmittedUser {
 ///
 /// # Errors
 /// If a guard refuses the change.
-#[expect(clippy::disallowed_methods, reason = "this is the door")]
 pub fn admit_user(
     state: &impl ReadState,
     change: UserChange,
@@ -66,12 +66,6 @@ pub fn admit_user(
     let former = (version, Arc::new(with(&before)));
     let as_of_policy = Change::whole(former, with(&after), Origin::User, "");
     let review = admit(state, as_of_policy, KnownCrls::default(), now)?.into_review();
-    let command = match (expiry, after) {
-        (Some(at), Some(user)) => {
-            let entry = Some((before, user));
-            Command::ChangeRecords(Box::new(RecordCommand::SetExpiry { name, at, entry }))
-        }
-        (_, after) => Command::set_user(name, before, after),
-    };
+    let command = Command::set_user(Permit::issue(), name, before, after, expiry);
     Ok(AdmittedUser { command, review })
 }

@@ -1,6 +1,6 @@
 //! Consequences of a change that are probably unintended, but no reason to refuse it.
 
-use crate::{Change, Origin, faults};
+use crate::{Change, Origin, faults, hooks};
 use evergate_config::review;
 use evergate_ike::policy::{AccessShift, Policy, User};
 use evergate_state::{Bar, State};
@@ -13,11 +13,11 @@ evergate_catalog::limits! {
 /// The warnings about a change that results in the policy `after`.
 pub(crate) fn of(state: &State, change: &Change, after: &Policy) -> Vec<String> {
     let mut all = suspended(state, after);
-    all.extend(returning(state, after));
+    all.extend(returning(state, after, change.origin));
     all.extend(review::widenings(&change.before, after));
     all.extend(review::confinements(&change.before, after));
     all.extend(faults::partly_shadowed(&change.before, after));
-    let idle_hook = change.idle_hook(after).filter(|_| change.force);
+    let idle_hook = hooks::idle(change, after).filter(|_| change.force);
     all.extend(idle_hook.map(|why| format!("warning: {why}")));
     let confirms =
         change.confirm_within.is_none() && !change.keeps_trial() && change.origin != Origin::User;
@@ -45,12 +45,21 @@ fn suspended(state: &State, policy: &Policy) -> Vec<String> {
 }
 
 /// Users who were removed or disabled, and whom the policy admits again.
-fn returning<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = String> {
+fn returning<'a>(
+    state: &'a State,
+    policy: &'a Policy,
+    origin: Origin,
+) -> impl Iterator<Item = String> {
     let returns = move |(name, user): &(&String, &User)| {
         !user.disabled
             && !state.has_expired(name)
             && state.is_barred(name)
-            && state.bar(name) != Some(Bar::Suspended)
+            && match state.bar(name) {
+                Some(Bar::Removed) => true,
+                Some(Bar::Suspended) => false,
+                // Such a user is enabled only by a call that asks for nothing else.
+                None => origin != Origin::User,
+            }
     };
     let changed = policy.users.difference(&state.policy().users);
     changed.filter(returns).take(MAX_NAMED).map(|(name, _)| {

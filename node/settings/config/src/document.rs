@@ -201,16 +201,8 @@ impl Validator<'_> {
         file: ConfigFile,
         present_tables: PresentTables,
     ) -> Result<Config, Vec<Problem>> {
+        self.check_local_tables(&file);
         let member = file.member.as_ref();
-        if let Some(member) = member {
-            self.member(member);
-        }
-        if let Some(dataplane) = &file.dataplane {
-            self.dataplane(dataplane, member.map(Spanned::get_ref));
-        }
-        if let Some(telemetry) = &file.telemetry {
-            self.telemetry(telemetry);
-        }
         let gateways = self.gateways(file.gateways);
         let cluster = self.cluster(file.cluster, member, &gateways);
         let admin = self.admin(file.admin, cluster.as_ref());
@@ -292,6 +284,20 @@ impl Validator<'_> {
             reference_count: self.reference_count,
             locations: TableLocations(self.names.into_iter().map(locate).collect()),
         })
+    }
+
+    /// Checks the tables of the process that depend on nothing in the policy.
+    fn check_local_tables(&mut self, file: &ConfigFile) {
+        let member = file.member.as_ref();
+        if let Some(member) = member {
+            self.member(member);
+        }
+        if let Some(dataplane) = &file.dataplane {
+            self.dataplane(dataplane, member.map(Spanned::get_ref));
+        }
+        if let Some(telemetry) = &file.telemetry {
+            self.telemetry(telemetry);
+        }
     }
 
     /// Checks the groups of each user against those that the policy names.

@@ -78,7 +78,7 @@ pub use tables::{
     telemetry::{OtlpEndpoint, TelemetryTable},
     user::unknown_group,
 };
-pub use templates::TEMPLATES;
+pub use templates::{TEMPLATES, with_inherited};
 pub use values::texts::https_origin;
 
 use document::ConfigFile;

@@ -4,15 +4,19 @@
 //! error in one points to the template.
 
 use crate::{
-    Problem, Severity,
+    Problem, Severity, Sources,
     sources::SourceMap,
     suggestion::nearest,
     tree::{self, Node},
 };
-use std::collections::{BTreeSet, HashMap};
+use serde::Deserialize;
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::Path,
+};
 use toml::{
-    Spanned,
-    de::{DeString, DeTable, DeValue},
+    Spanned, Table,
+    de::{DeString, DeTable, DeValue, Deserializer},
 };
 
 /// The table of templates.
@@ -37,12 +41,7 @@ pub(crate) fn resolve(
         Some(node) => as_table(&node, map)?.clone(),
     };
     check_amount(document, &templates, map)?;
-    let mut resolver = Resolver {
-        templates: &templates,
-        map,
-        chain: Vec::new(),
-        used: BTreeSet::new(),
-    };
+    let mut resolver = Resolver::new(&templates, map);
     resolver.each_of(document, "connections")?;
     let names = templates.keys();
     let unused = names.filter(|name| !resolver.used.contains(&name.get_ref()[..]));
@@ -52,6 +51,32 @@ pub(crate) fn resolve(
         place.problem(Severity::Warning, what)
     });
     Ok(warnings.collect())
+}
+
+/// Gives these connections what they inherit, each by itself: one whose templates are at fault
+/// stays as it is. `None` if they would inherit too much.
+pub fn with_inherited(connections: Table, templates: &Table) -> Option<Table> {
+    let document = Table::from_iter([
+        (TEMPLATES.to_owned(), templates.clone().into()),
+        ("connections".to_owned(), connections.into()),
+    ]);
+    let sources = Sources::from(document.to_string());
+    let map = SourceMap::new(&sources, Path::new(""));
+    let mut document = map.merged().ok()?;
+    let templates = document.remove(TEMPLATES)?;
+    let templates = templates.get_ref().as_table()?;
+    check_amount(&document, templates, &map).ok()?;
+    let connections = tree::table_mut(&mut document, "connections")?;
+    for (_, node) in connections.iter_mut() {
+        let mut resolver = Resolver::new(templates, &map);
+        if let DeValue::Table(mut table) = node.get_ref().clone()
+            && resolver.resolve(&mut table).is_ok()
+        {
+            *node.get_mut() = DeValue::Table(table);
+        }
+    }
+    let connections = Spanned::new(0..0, std::mem::take(connections));
+    Table::deserialize(Deserializer::from(connections)).ok()
 }
 
 fn too_much() -> String {
@@ -134,7 +159,16 @@ struct Resolver<'r, 'a> {
     used: BTreeSet<String>,
 }
 
-impl<'a> Resolver<'_, 'a> {
+impl<'r, 'a> Resolver<'r, 'a> {
+    fn new(templates: &'r DeTable<'a>, map: &'r SourceMap<'r>) -> Self {
+        Self {
+            templates,
+            map,
+            chain: Vec::new(),
+            used: BTreeSet::new(),
+        }
+    }
+
     /// Resolves the tables below a key. The schema reports anything else that is there.
     fn each_of(&mut self, parent: &mut DeTable<'a>, key: &str) -> Result<(), Problem> {
         for (_, node) in tree::table_mut(parent, key).into_iter().flatten() {

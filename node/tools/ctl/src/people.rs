@@ -5,7 +5,7 @@ use super::{
     Client, CtlArgs, cluster,
     listed::{Selection, collect, listed, moment},
     tables::table,
-    timed, with_remarks,
+    timed, users, warned, warnings_of, with_remarks,
 };
 use evergate_proto::admin::{
     ApproveDeviceRequest, Device, EndSignInRequest, GetPersonRequest, InviteUserRequest,
@@ -77,7 +77,10 @@ pub(super) async fn run(
             let link = &made.get_ref().link;
             let until = made.get_ref().expires_at_ms;
             let result = arguments.show(made.get_ref(), format!("{link}\n"));
-            let remark = format!("{name} can use this link once, until {}\n", moment(until));
+            let applied = made.get_ref().applied.as_ref();
+            let remark = warned(&warnings_of(applied))
+                + &users::effects(applied)
+                + &format!("{name} can use this link once, until {}\n", moment(until));
             Ok(with_remarks(arguments, result, &remark))
         }
         PersonCommand::Show { name } => {

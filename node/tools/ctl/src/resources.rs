@@ -177,6 +177,7 @@ fn as_json(resource: &Resource) -> String {
         version,
         managed_by,
         held_down,
+        secret_keys: _,
         settings: _,
     } = resource;
     let [kind, name, object] =

@@ -7,11 +7,12 @@ use super::{
     listed::{collect, listed, moment, parse_moment},
     losses,
     people::{self, PersonCommand},
-    timed,
+    timed, warned, warnings_of, with_remarks,
 };
 use crate::password;
 use evergate_proto::admin::{
-    AddUserRequest, ListUsersRequest, RemoveUserRequest, Replacement, UpdateUserRequest, User,
+    AddUserRequest, ApplyConfigResponse, ListUsersRequest, RemoveUserRequest, Replacement,
+    UpdateUserRequest, User,
 };
 use evergate_text::show::now;
 use std::{net::IpAddr, path::PathBuf};
@@ -158,8 +159,10 @@ pub(super) async fn run(
                 let known = response.get_ref().known;
                 let what = if forget { "forgotten" } else { "removed" };
                 let note = if known { "" } else { NO_ENTRY };
-                let line = format!("user {name} is {what}{note}\n");
-                arguments.show(response.get_ref(), line)
+                let applied = response.get_ref().applied.as_ref();
+                let lines = format!("user {name} is {what}{note}\n") + &effects(applied);
+                let result = arguments.show(response.get_ref(), lines);
+                with_remarks(arguments, result, &warned(&warnings_of(applied)))
             })
         }
         Call::Person(command) => people::run(client, arguments, &command).await,
@@ -272,9 +275,15 @@ fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
     } else {
         String::new()
     };
-    let effects = user.applied.iter().map(|done| losses::text(done, false));
-    let lines = format!("user {name} {what}{note}\n") + &String::from_iter(effects);
-    arguments.show(user, lines)
+    let applied = user.applied.as_ref();
+    let lines = format!("user {name} {what}{note}\n") + &effects(applied);
+    let result = arguments.show(user, lines);
+    with_remarks(arguments, result, &warned(&warnings_of(applied)))
+}
+
+/// A line for each effect of a change of a user, and for each SA that it ends.
+pub(super) fn effects(applied: Option<&ApplyConfigResponse>) -> String {
+    applied.map_or_else(String::new, |done| losses::text(done, false))
 }
 
 fn state(user: &User) -> &'static str {

@@ -1,6 +1,6 @@
 //! The document that the controller applies, and the way from a problem in it to its source.
 
-use super::fragment::{Fragment, tables};
+use super::fragment::{Entry, Fragment, tables};
 use evergate_config::{PolicyTable, Severity, edit::parse_key, parse_local};
 use evergate_ike::policy::{Policy, TunnelInterface};
 use evergate_ike::protected_prefixes::ProtectedPrefixes;
@@ -22,6 +22,15 @@ pub(super) struct Blame {
 }
 
 impl Blame {
+    pub(super) fn of(source: usize, entry: &Entry, reason: String) -> Self {
+        Self {
+            source,
+            table: entry.table,
+            name: entry.name.clone(),
+            reason,
+        }
+    }
+
     /// A problem of a source as a whole.
     pub(super) fn whole(source: usize, reason: String) -> Self {
         Self {

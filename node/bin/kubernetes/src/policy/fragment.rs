@@ -30,7 +30,7 @@ pub(super) struct SecretFile {
 
 impl SecretFile {
     /// Parses `secrets/NAME/KEY`. Any other path could lead to the member's own keys.
-    fn parse(path: &str) -> Option<Self> {
+    pub(super) fn parse(path: &str) -> Option<Self> {
         let (secret, key) = path.strip_prefix("secrets/")?.split_once('/')?;
         let is_name = |name: &str| {
             let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
@@ -49,7 +49,7 @@ impl fmt::Display for SecretFile {
     }
 }
 
-/// The reason why an object yields no fragment.
+/// The reason why an object yields no valid fragment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FragmentError {
     #[error(transparent)]
@@ -88,20 +88,42 @@ pub(super) struct Entry {
     pub(super) table: &'static str,
     pub(super) name: String,
     pub(super) value: Value,
+    /// The Secrets of the credentials that `value` only refers to, if the entry is in force.
+    pub(super) secret_keys: Table,
 }
 
 impl Entry {
+    pub(super) fn new(table: &'static str, name: String, value: impl Into<Value>) -> Self {
+        Self {
+            table,
+            name,
+            value: value.into(),
+            secret_keys: Table::new(),
+        }
+    }
+
     /// The table and the name by which the member knows the entry.
     pub(super) fn key(&self) -> (&'static str, String) {
         let of_user = user_name(&self.name).filter(|_| self.table == "users");
         (self.table, of_user.unwrap_or_else(|| self.name.clone()))
     }
 
-    /// Whether the entry decides by itself who may log in. A private key is renewed only together
-    /// with the connection that has its certificate.
-    pub(super) fn is_credential(&self) -> bool {
-        matches!(self.table, "secrets" | "ppks" | "authorities" | "users")
-            && self.value.get("file").is_none()
+    pub(super) fn is_private_key(&self) -> bool {
+        self.table == "secrets" && self.value.get("file").is_some()
+    }
+
+    /// Whether the removal of the entry takes access away.
+    pub(super) fn grants_access(&self) -> bool {
+        let tables = [
+            "secrets",
+            "ppks",
+            "authorities",
+            "users",
+            "connections",
+            "access",
+            "oidc",
+        ];
+        tables.contains(&self.table) && !self.is_private_key()
     }
 
     /// The groups that the entry has, if it is a user.
@@ -114,8 +136,21 @@ impl Entry {
         self.value.get("disabled") == Some(&Value::Boolean(true))
     }
 
+    pub(super) fn can_be_disabled(&self) -> bool {
+        matches!(self.table, "connections" | "users")
+    }
+
+    /// A copy of the entry that is disabled.
+    pub(super) fn disabled(&self) -> Self {
+        let mut entry = self.clone();
+        if let Some(settings) = entry.value.as_table_mut() {
+            settings.insert("disabled".to_owned(), true.into());
+        }
+        entry
+    }
+
     /// The paths of the files that the entry names.
-    fn paths(&self) -> Vec<&str> {
+    pub(super) fn paths(&self) -> Vec<&str> {
         // A template has the keys of a connection, or those of a child, which names no file.
         let kind = self.table.parse().unwrap_or(PolicyTable::Connections);
         kind.entry_shape().files_in(&self.value)
@@ -138,6 +173,9 @@ pub(super) struct Fragment {
     pub(super) accepted_groups: Vec<String>,
     /// Whether the fragment is the version of a resource that was accepted last.
     pub(super) is_accepted: bool,
+    /// The first reason why the fragment must not be part of a document. It still tells what the
+    /// object takes away.
+    pub(super) fault: Option<FragmentError>,
 }
 
 impl Fragment {
@@ -148,10 +186,11 @@ impl Fragment {
         for (table, entries) in document {
             let known = tables().find(|known| *known == table);
             let (Some(table), Value::Table(entries)) = (known, entries) else {
-                return Err(FragmentError::UnknownTable(table));
+                fragment.fault = Some(FragmentError::UnknownTable(table));
+                continue;
             };
             for (name, value) in entries {
-                fragment.add(table, name, value)?;
+                fragment.add(table, name, value);
             }
         }
         Ok(fragment)
@@ -176,14 +215,16 @@ impl Fragment {
                 "file".to_owned(),
                 format!("secrets/{secret}/tls.key").into(),
             )];
-            fragment.add("secrets", format!("key/{name}"), Table::from_iter(key))?;
+            fragment.add("secrets", format!("key/{name}"), Table::from_iter(key));
         }
         if let Some(psk) = &spec.psk {
-            let ids = key_owners(spec)?;
-            fragment.add("secrets", format!("psk/{name}"), shared_secret(&ids, psk))?;
+            match key_owners(spec) {
+                Ok(ids) => fragment.add("secrets", format!("psk/{name}"), shared_secret(&ids, psk)),
+                Err(fault) => fragment.fault = Some(fault),
+            }
         }
         let connection = to_entry(PolicyTable::Connections, &settings)?;
-        fragment.add("connections", name.to_owned(), connection)?;
+        fragment.add("connections", name.to_owned(), connection);
         Ok(fragment)
     }
 
@@ -191,7 +232,7 @@ impl Fragment {
     pub(super) fn authority(name: &str, spec: &VpnAuthoritySpec) -> Result<Self, FragmentError> {
         let mut fragment = Self::default();
         let authority = to_entry(PolicyTable::Authorities, &spec.settings)?;
-        fragment.add("authorities", name.to_owned(), authority)?;
+        fragment.add("authorities", name.to_owned(), authority);
         Ok(fragment)
     }
 
@@ -199,7 +240,7 @@ impl Fragment {
     pub(super) fn pool(name: &str, spec: &VpnPoolSpec) -> Result<Self, FragmentError> {
         let mut fragment = Self::default();
         let pool = to_entry(PolicyTable::Pools, &spec.settings)?;
-        fragment.add("pools", name.to_owned(), pool)?;
+        fragment.add("pools", name.to_owned(), pool);
         Ok(fragment)
     }
 
@@ -214,18 +255,18 @@ impl Fragment {
         let is_enabled = !spec.is_disabled();
         let mut login = to_entry(PolicyTable::Users, &spec.settings)?;
         let has_grants = login.contains_key("groups") || login.contains_key("addresses");
-        if has_grants && spec.psk.is_some() && spec.password.is_none() {
-            return Err(FragmentError::OnlyForEap);
-        }
         let mut fragment = Self::default();
+        if has_grants && spec.psk.is_some() && spec.password.is_none() {
+            fragment.fault = Some(FragmentError::OnlyForEap);
+        }
         if let Some(psk) = spec.psk.as_ref().filter(|_| is_enabled) {
             let secret = shared_secret(&[&spec.id], psk);
-            fragment.add("secrets", format!("user/{name}"), secret)?;
+            fragment.add("secrets", format!("user/{name}"), secret);
         }
         if let Some(password) = spec.password.as_ref().filter(|_| is_enabled) {
             login.insert("password_file".to_owned(), password.path().into());
         }
-        fragment.add("users", name_of(&identity), login)?;
+        fragment.add("users", name_of(&identity), login);
         fragment.user = Some(identity);
         Ok(fragment)
     }
@@ -253,20 +294,26 @@ impl Fragment {
         value
     }
 
-    fn add(
-        &mut self,
-        table: &'static str,
-        name: String,
-        value: impl Into<Value>,
-    ) -> Result<(), FragmentError> {
-        let value = value.into();
-        let entry = Entry { table, name, value };
+    /// The same fragment with other entries.
+    pub(super) fn with_entries(&self, entries: Vec<Entry>) -> Self {
+        Self {
+            files: entries.iter().flat_map(Entry::files).collect(),
+            entries,
+            ..self.clone()
+        }
+    }
+
+    fn add(&mut self, table: &'static str, name: String, value: impl Into<Value>) {
+        let entry = Entry::new(table, name, value);
         for path in entry.paths() {
-            let file = SecretFile::parse(path).ok_or_else(|| FragmentError::Path(path.to_owned()));
-            self.files.insert(file?);
+            if let Some(file) = SecretFile::parse(path) {
+                self.files.insert(file);
+            } else {
+                self.fault
+                    .get_or_insert(FragmentError::Path(path.to_owned()));
+            }
         }
         self.entries.push(entry);
-        Ok(())
     }
 }
 

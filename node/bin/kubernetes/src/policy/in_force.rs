@@ -1,12 +1,11 @@
 //! The policy in force, and the part of it that each source falls back to.
 //!
-//! A source whose new contents cannot be applied keeps the entries that it has in force. Their keys
-//! and certificates stay at the member, and the document refers to them. Whatever the new contents
-//! say to take access away is done all the same.
+//! A source whose new contents cannot be applied [falls back](super::fallback) to the entries that it
+//! has in force. Their keys and certificates stay at the member, and the document refers to them.
 
 use super::{
     document::Document,
-    fragment::{Entry, Fragment},
+    fragment::{Entry, Fragment, SecretFile},
     merge::Offer,
 };
 use crate::member::{LocalMember, within};
@@ -14,7 +13,7 @@ use evergate_config::{PolicyTable, parse_local, parse_table};
 use evergate_ike::policy::Policy;
 use evergate_proto::admin::{ListResourcesRequest, Resource, settings::Text};
 use futures::TryStreamExt;
-use std::{collections::HashMap, path::Path, time::Duration};
+use std::{collections::HashMap, path::Path, slice, time::Duration};
 use toml::Value;
 
 /// The deadline for listing the policy.
@@ -26,11 +25,6 @@ pub(super) struct InForce {
     entries: Vec<(Entry, String)>,
     /// The objects that have an entry which the operator has disabled, each with its name.
     pub(super) held_down: Vec<(String, String)>,
-}
-
-/// Whether the removal of an entry takes access away.
-fn grants_access(entry: &Entry) -> bool {
-    entry.is_credential() || matches!(entry.table, "connections" | "access" | "oidc")
 }
 
 impl InForce {
@@ -59,7 +53,14 @@ impl InForce {
                 false => settings.into_iter().collect(),
             };
             let table = kind.key();
-            let owned = |(name, value)| (Entry { table, name, value }, resource.managed_by.clone());
+            let secret_keys = parse_table(&resource.secret_keys)?;
+            let owned = |(name, value): (String, Value)| {
+                let entry = Entry {
+                    secret_keys: secret_keys.clone(),
+                    ..Entry::new(table, name, value)
+                };
+                (entry, resource.managed_by.clone())
+            };
             all.entries.extend(entries.into_iter().map(owned));
         }
         Ok(all)
@@ -70,15 +71,22 @@ impl InForce {
         self.entries.iter().any(|(_, object)| !object.is_empty())
     }
 
-    /// The entries that each source keeps if its new contents cannot be applied.
-    pub(super) fn kept_by(&self, offers: &[&Offer]) -> Vec<Vec<Entry>> {
-        let mut defining = HashMap::<_, Vec<(usize, &Entry)>>::new();
+    /// The keys of Secrets that the credentials of ConfigMaps have come from.
+    pub(super) fn followed_files(&self) -> impl Iterator<Item = SecretFile> {
+        let values = self
+            .entries
+            .iter()
+            .flat_map(|(e, _)| e.secret_keys.values());
+        let paths = values.flat_map(|one| one.as_array().map_or(slice::from_ref(one), |all| all));
+        paths.filter_map(|path| SecretFile::parse(path.as_str()?))
+    }
+
+    /// The entries that each source has in force. One that has moved goes to its new source.
+    pub(super) fn of_sources(&self, offers: &[&Offer]) -> Vec<Vec<Entry>> {
+        let mut defining = HashMap::<_, Vec<usize>>::new();
         for (source, offer) in offers.iter().enumerate() {
             for entry in offer.versions.iter().flatten().flat_map(|f| &f.entries) {
-                defining
-                    .entry(entry.key())
-                    .or_default()
-                    .push((source, entry));
+                defining.entry(entry.key()).or_default().push(source);
             }
         }
         let objects = offers.iter().map(|offer| &offer.object);
@@ -91,14 +99,10 @@ impl InForce {
             }
             let owner = sources.get(object).copied();
             let defining = defining.get(&entry.key()).map_or(&[][..], Vec::as_slice);
-            let of_owner = defining.iter().find(|(source, _)| Some(*source) == owner);
-            if let Some(&(source, new)) = of_owner.or(defining.first()) {
-                all[source].push(beside(entry, new));
-                continue;
-            }
-            let keeper = match is_adopted {
-                true => owner.filter(|&at| offers[at].is_unreadable() || !grants_access(entry)),
-                false => offers.iter().position(|offer| offer.may_define(entry)),
+            let keeper = match defining.first() {
+                Some(&first) => owner.filter(|own| defining.contains(own)).or(Some(first)),
+                None if is_adopted => owner,
+                None => offers.iter().position(|offer| offer.may_define(entry)),
             };
             if let Some(source) = keeper {
                 all[source].push(entry.clone());
@@ -132,19 +136,5 @@ impl InForce {
         let text = Document::new(&[(0, &fragment)]).text;
         let parsed = parse_local(&text.into(), Path::new(""));
         parsed.map(|(config, _)| config.policy).unwrap_or_default()
-    }
-}
-
-/// An entry in force, under the spelling of its `new` version, and disabled if that is.
-fn beside(entry: &Entry, new: &Entry) -> Entry {
-    let mut value = entry.value.clone();
-    if new.is_disabled()
-        && let Some(settings) = value.as_table_mut()
-    {
-        settings.insert("disabled".to_owned(), Value::Boolean(true));
-    }
-    Entry {
-        value,
-        ..new.clone()
     }
 }

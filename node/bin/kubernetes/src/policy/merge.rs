@@ -2,24 +2,21 @@
 //!
 //! One faulty object must not hold up the others, and a faulty edit must not take a connection
 //! away. A source therefore offers versions, newest first, and gets the first that is valid. After
-//! its last one, a ConfigMap is taken entry by entry, with what it has [in force](super::in_force)
-//! in place of each invalid one.
+//! its last one, a ConfigMap [falls back](super::fallback) to what it has in force.
 
 use super::{
     document::{Blame, Document},
+    fallback::{self, Fallback},
     fragment::{Entry, Fragment, FragmentError, SecretFile},
     in_force::InForce,
+    setbacks::{Choice, Conflict, Setbacks},
     users::spare_sites,
 };
-use evergate_config::PolicyTable;
+use evergate_config::{PolicyTable, TEMPLATES};
 use evergate_ike::policy::Policy;
 use evergate_proto::admin::{ManagedEntry, NamedFile};
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    path::Path,
-};
+use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap, net::IpAddr, path::Path};
+use toml::Table;
 
 /// The candidate contribution of one source.
 #[derive(Default)]
@@ -28,16 +25,22 @@ pub(super) struct Offer {
     pub(super) object: String,
     /// The source's versions, newest first.
     pub(super) versions: Vec<Result<Fragment, FragmentError>>,
-    /// Whether the source's new entries may end the tunnels of others.
+    /// Whether the source's entries may cut off the peers of others, or have a hook that cannot run.
     pub(super) is_forced: bool,
     /// The text of a ConfigMap, in lower case. It has no status that could hold an earlier version.
     pub(super) text: Option<String>,
 }
 
 impl Offer {
+    /// The newest version, if it can be read.
+    fn newest(&self) -> Option<&Fragment> {
+        self.versions.first()?.as_ref().ok()
+    }
+
     /// Whether it is unknown which entries the source is meant to define.
-    pub(super) fn is_unreadable(&self) -> bool {
-        self.versions.iter().all(Result::is_err)
+    fn is_unreadable(&self) -> bool {
+        let newest = self.newest();
+        newest.is_none_or(|own| matches!(own.fault, Some(FragmentError::UnknownTable(_))))
     }
 
     /// Whether the source is unreadable, and has the name of an entry in its text.
@@ -65,105 +68,6 @@ pub(super) struct Rejection {
     pub(super) fell_back: bool,
     /// Whether the version in force is that of a disabled user.
     pub(super) disables: bool,
-    /// Whether the source's valid entries are in force.
-    pub(super) is_partial: bool,
-}
-
-/// What a source contributes to a document.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
-    Version(usize),
-    /// The valid entries of the newest version, and those in force in place of the others.
-    Partial,
-    /// The entries in force, with new credentials.
-    Renewed,
-    /// The entries in force.
-    Pinned,
-    Nothing,
-}
-
-/// The source, the table and the name of an entry.
-type EntryKey = (usize, &'static str, String);
-
-/// All that has been given up so far.
-#[derive(Clone, Default)]
-pub(super) struct Setbacks {
-    /// The reasons against versions, by the index of the source and that of the version.
-    versions: BTreeMap<(usize, usize), String>,
-    /// The entries of ConfigMaps whose new versions are invalid.
-    entries: BTreeSet<EntryKey>,
-    /// The ConfigMaps in which an entry in force does not fit the new ones.
-    indivisible: BTreeSet<usize>,
-    /// Entries in force that have become invalid, as when their pool is deleted.
-    dropped: BTreeSet<EntryKey>,
-    /// The sources that stay as they are in force, with the reasons.
-    pub(super) pinned: BTreeMap<usize, String>,
-}
-
-/// A refusal that no source can answer by giving a version up.
-#[derive(Debug)]
-pub(super) struct Conflict {
-    pub(super) reason: String,
-    /// The entries in force that are blamed, if any.
-    blames: Vec<Blame>,
-    /// By the index of the source.
-    pub(super) choices: Vec<Choice>,
-}
-
-impl Setbacks {
-    /// Gives up what is blamed for the `refusal` of a document with these choices.
-    pub(super) fn give_up(
-        &mut self,
-        choices: &[Choice],
-        blames: Vec<Blame>,
-        refusal: &str,
-    ) -> Result<(), Conflict> {
-        let before = self.entries.clone();
-        let mut has_given_up = false;
-        for blame in &blames {
-            has_given_up |= match choices[blame.source] {
-                Choice::Version(version) => {
-                    let reason = self.versions.entry((blame.source, version));
-                    reason.or_insert_with(|| blame.reason.clone());
-                    true
-                }
-                Choice::Partial if before.contains(&blame.key()) => {
-                    self.indivisible.insert(blame.source)
-                }
-                Choice::Partial | Choice::Renewed => self.entries.insert(blame.key()),
-                Choice::Pinned | Choice::Nothing => false,
-            };
-        }
-        has_given_up.ok_or_else(|| Conflict {
-            reason: blames.first().map_or(refusal, |b| &b.reason).to_owned(),
-            choices: choices.to_vec(),
-            blames,
-        })
-    }
-
-    /// Leaves the entries out that a conflict blames. Returns whether there are any.
-    pub(super) fn drop_blamed(&mut self, conflict: &Conflict) -> bool {
-        let count = self.dropped.len();
-        self.dropped.extend(conflict.blames.iter().map(Blame::key));
-        self.dropped.len() > count
-    }
-
-    fn choice(&self, source: usize, offer: &Offer) -> Choice {
-        let mut versions = 0..offer.versions.len();
-        match versions.find(|version| !self.versions.contains_key(&(source, *version))) {
-            _ if self.pinned.contains_key(&source) => Choice::Pinned,
-            Some(version) => Choice::Version(version),
-            None if self.indivisible.contains(&source) => Choice::Renewed,
-            None if offer.text.is_some() => Choice::Partial,
-            None => Choice::Nothing,
-        }
-    }
-}
-
-impl Blame {
-    fn key(&self) -> EntryKey {
-        (self.source, self.table, self.name.clone())
-    }
 }
 
 /// A valid policy.
@@ -172,11 +76,6 @@ pub(super) struct Merged {
     /// The files that the document names, which a member does not read itself.
     pub(super) files: Vec<NamedFile>,
     pub(super) managed: Vec<ManagedEntry>,
-    #[cfg_attr(
-        not(test),
-        allow(dead_code, reason = "the member parses the document itself")
-    )]
-    pub(super) policy: Policy,
     /// By the index of the source.
     pub(super) rejections: BTreeMap<usize, Rejection>,
     pub(super) choices: Vec<Choice>,
@@ -186,8 +85,12 @@ pub(super) struct Merged {
 pub(super) struct Inputs<'a> {
     pub(super) offers: &'a [&'a Offer],
     context: ValidationContext<'a>,
-    /// By the index of the source.
-    kept: Vec<Vec<Entry>>,
+    /// The entries in force, by the index of the source.
+    former: Vec<Vec<Entry>>,
+    /// By the index of the source. Most sources never need theirs.
+    fallbacks: Vec<OnceCell<Fallback>>,
+    /// The templates of all ConfigMaps.
+    templates: Table,
     in_force: &'a InForce,
     operators_connections: Policy,
 }
@@ -199,10 +102,15 @@ impl<'a> Inputs<'a> {
         in_force: &'a InForce,
     ) -> Self {
         let mut fragments = offers.iter().flat_map(|o| o.versions.iter().flatten());
+        let templates = (fragments.clone().flat_map(|fragment| &fragment.entries))
+            .filter(|entry| entry.table == TEMPLATES)
+            .map(|entry| (entry.name.clone(), entry.value.clone()));
         Self {
             offers,
             context,
-            kept: in_force.kept_by(offers),
+            former: in_force.of_sources(offers),
+            fallbacks: offers.iter().map(|_| OnceCell::new()).collect(),
+            templates: templates.collect(),
             in_force,
             // Only users are compared with them.
             operators_connections: match fragments.any(|fragment| fragment.user.is_some()) {
@@ -225,7 +133,7 @@ impl<'a> Inputs<'a> {
         }
     }
 
-    /// The fragment of a source; the error is that of a version which cannot be read.
+    /// The fragment of a source; the error is that of a version which cannot be part of a document.
     fn fragment(
         &self,
         source: usize,
@@ -233,36 +141,43 @@ impl<'a> Inputs<'a> {
         setbacks: &Setbacks,
     ) -> Result<Cow<'a, Fragment>, &'a FragmentError> {
         let offer = self.offers[source];
-        let (newest, kept) = match choice {
-            Choice::Version(at) => return offer.versions[at].as_ref().map(Cow::Borrowed),
-            Choice::Partial | Choice::Renewed => (offer.versions.first(), &self.kept[source][..]),
-            Choice::Pinned => (None, &self.kept[source][..]),
-            Choice::Nothing => (None, &[][..]),
+        let former = &self.former[source];
+        let mut entries = match choice {
+            Choice::Version(at) => {
+                let version = offer.versions[at].as_ref()?;
+                return version
+                    .fault
+                    .as_ref()
+                    .map_or(Ok(Cow::Borrowed(version)), Err);
+            }
+            Choice::Fallback | Choice::Pinned => {
+                let fallback = self.fallbacks[source].get_or_init(|| match offer.text {
+                    Some(_) => Fallback::of_config_map(former, offer.newest(), &self.templates),
+                    None => Fallback::of_resource(former, offer.newest()),
+                });
+                let is_usable = |path: &str| {
+                    SecretFile::parse(path).is_some_and(|f| !self.context.missing.contains_key(&f))
+                };
+                fallback.entries(|old, new| setbacks.standing(source, old, new), &is_usable)
+            }
+            Choice::Nothing => Vec::new(),
         };
-        let is_in = |set: &BTreeSet<EntryKey>, entry: &Entry| {
-            set.contains(&(source, entry.table, entry.name.clone()))
-        };
-        let is_valid = |new: &Entry| {
-            let mut files = new.files();
-            !is_in(&setbacks.entries, new) && files.all(|f| !self.context.missing.contains_key(&f))
-        };
-        let kept = kept.iter().filter(|entry| !is_in(&setbacks.dropped, entry));
-        let mut left = BTreeMap::from_iter(kept.clone().map(|entry| (entry.key(), entry)));
-        let mut entries = Vec::new();
-        for new in newest.into_iter().flatten().flat_map(|f| &f.entries) {
-            let old = left.remove(&new.key());
-            let is_renewal = new.is_credential() && old.is_some_and(Entry::is_credential);
-            let is_taken = (choice == Choice::Partial || is_renewal) && is_valid(new);
-            entries.extend(if is_taken { Some(new) } else { old }.cloned());
-        }
-        let rest = kept.clone().filter(|entry| left.contains_key(&entry.key()));
-        entries.extend(rest.cloned());
+        entries.retain(|entry| !setbacks.is_dropped(source, entry));
         Ok(Cow::Owned(Fragment {
             entries,
             // These have passed before. A group may have lost its last connection since.
-            accepted_groups: kept.flat_map(Entry::groups_of_user).collect(),
+            accepted_groups: former.iter().flat_map(Entry::groups_of_user).collect(),
             ..Fragment::default()
         }))
+    }
+
+    /// Blames the entries of a fragment whose Secrets are missing.
+    fn lacking_secrets(&self, source: usize, fragment: &Fragment) -> Vec<Blame> {
+        let blame = |entry: &Entry| {
+            let why = entry.files().find_map(|f| self.context.missing.get(&f))?;
+            Some(Blame::of(source, entry, why.clone()))
+        };
+        fragment.entries.iter().filter_map(blame).collect()
     }
 
     fn attempt(&self, choices: &[Choice], setbacks: &Setbacks) -> Result<Merged, Vec<Blame>> {
@@ -272,11 +187,7 @@ impl<'a> Inputs<'a> {
             match self.fragment(source, *choice, setbacks) {
                 Err(error) => blames.push(Blame::whole(source, error.to_string())),
                 Ok(fragment) => {
-                    let missing = fragment
-                        .files
-                        .iter()
-                        .find_map(|f| self.context.missing.get(f));
-                    blames.extend(missing.map(|why| Blame::whole(source, why.clone())));
+                    blames.extend(self.lacking_secrets(source, &fragment));
                     fragments.push((source, fragment));
                 }
             }
@@ -301,35 +212,51 @@ impl<'a> Inputs<'a> {
             choices: choices.to_vec(),
             document,
             files,
-            policy,
         })
     }
 
     /// The entries of a document with their objects. Those that are left out are listed too, so
     /// that the member remembers which of them the operator has disabled.
     fn managed(&self, fragments: &[(usize, &Fragment)]) -> Vec<ManagedEntry> {
-        let offered = self.offers.iter().enumerate().flat_map(|(source, offer)| {
-            let entries = offer.versions.iter().flatten().flat_map(|f| &f.entries);
-            let switchable = entries.filter(|e| matches!(e.table, "connections" | "users"));
-            switchable.map(move |entry| (source, entry))
-        });
-        let given = fragments.iter();
-        let given = given.flat_map(|(source, f)| f.entries.iter().map(|entry| (*source, entry)));
         let mut all = BTreeMap::new();
-        for (source, entry) in given.chain(offered) {
+        let mut list = |source: usize, entry: &Entry, secret_keys: Table| {
             // Templates are no part of the policy.
-            if let Ok(table) = entry.table.parse::<PolicyTable>() {
-                let name = if table.has_names() { &entry.name } else { "" };
-                all.entry((entry.table, name)).or_insert(source);
+            let Ok(table) = entry.table.parse::<PolicyTable>() else {
+                return;
+            };
+            let name = if table.has_names() {
+                entry.key().1
+            } else {
+                String::new()
+            };
+            all.entry((table, name.clone()))
+                .or_insert_with(|| ManagedEntry {
+                    kind: entry.table.to_owned(),
+                    name,
+                    object: self.offers[source].object.clone(),
+                    force: self.offers[source].is_forced,
+                    secret_keys: secret_keys.to_string(),
+                });
+        };
+        for &(source, fragment) in fragments {
+            if self.offers[source].text.is_some() {
+                for entry in fallback::resolved(&fragment.entries, &self.templates) {
+                    list(source, &entry, fallback::secret_keys(&entry));
+                }
+            } else {
+                // A resource has the version that was accepted last in its status.
+                for entry in &fragment.entries {
+                    list(source, entry, Table::new());
+                }
             }
         }
-        let listed = all.into_iter().map(|((kind, name), source)| ManagedEntry {
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-            object: self.offers[source].object.clone(),
-            force: self.offers[source].is_forced,
-        });
-        listed.collect()
+        for (source, offer) in self.offers.iter().enumerate() {
+            let offered = offer.versions.iter().flatten().flat_map(|f| &f.entries);
+            for entry in offered.filter(|entry| entry.can_be_disabled()) {
+                list(source, entry, Table::new());
+            }
+        }
+        all.into_values().collect()
     }
 
     fn rejections(
@@ -339,13 +266,10 @@ impl<'a> Inputs<'a> {
         setbacks: &Setbacks,
     ) -> BTreeMap<usize, Rejection> {
         let rejection = |&(source, fragment): &(usize, &Fragment)| {
-            let of_newest = setbacks.versions.get(&(source, 0));
             let rejection = Rejection {
-                reason: setbacks.pinned.get(&source).or(of_newest)?.clone(),
+                reason: setbacks.reason(source)?.clone(),
                 fell_back: choices[source] != Choice::Nothing && !fragment.entries.is_empty(),
                 disables: fragment.disables(),
-                is_partial: choices[source] == Choice::Partial
-                    && !self.offers[source].is_unreadable(),
             };
             Some((source, rejection))
         };
@@ -367,18 +291,15 @@ impl<'a> Inputs<'a> {
         let mut blames = Vec::new();
         for (key, all) in defining.into_iter().filter(|(_, all)| all.len() > 1) {
             let has_it =
-                |(source, _): &(usize, _)| self.kept[*source].iter().any(|e| e.key() == key);
+                |(source, _): &(usize, _)| self.former[*source].iter().any(|e| e.key() == key);
             let winner = all.iter().position(has_it).unwrap_or(0);
             let object = &self.offers[all[winner].0].object;
             let losers = all.iter().enumerate().filter(|(at, _)| *at != winner);
-            blames.extend(
-                losers.map(|(_, &(source, Entry { table, name, .. }))| Blame {
-                    source,
-                    table,
-                    name: name.clone(),
-                    reason: format!("another object defines {table}.{name}: {object}"),
-                }),
-            );
+            blames.extend(losers.map(|(_, &(source, entry))| {
+                let Entry { table, name, .. } = entry;
+                let reason = format!("another object defines {table}.{name}: {object}");
+                Blame::of(source, entry, reason)
+            }));
         }
         blames
     }

@@ -6,10 +6,12 @@
 //! its [status].
 
 mod document;
+mod fallback;
 mod fragment;
 mod in_force;
 mod merge;
 mod secrets;
+mod setbacks;
 mod settle;
 mod siblings;
 #[cfg(test)]
@@ -42,6 +44,7 @@ use source::{Kind, Source};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -104,6 +107,8 @@ impl Decision {
 struct Term {
     sources: Vec<Source>,
     secrets: Secrets,
+    /// The policy in force as it was last listed, with its version.
+    in_force: Option<(u64, Arc<InForce>)>,
     /// The number of pods that the sources have siblings for; `None` if no gateway is shared.
     pods: Option<u32>,
     /// The time when the sources must be read again; `None` for at once.
@@ -230,10 +235,24 @@ impl PolicyReconciler {
         Ok(self.report(term).await?)
     }
 
+    /// The policy in force, which is listed once for each version.
+    async fn in_force(&self, term: &mut Term, version: u64) -> anyhow::Result<Arc<InForce>> {
+        let known = term.in_force.take_if(|(listed, _)| *listed == version);
+        let in_force = match known {
+            Some((_, in_force)) => in_force,
+            None => Arc::new(InForce::read(&self.member).await?),
+        };
+        term.in_force = Some((version, Arc::clone(&in_force)));
+        Ok(in_force)
+    }
+
     /// Applies the sources, unless the last decision still holds.
     async fn decide(&self, term: &mut Term, status: &GetStatusResponse) -> anyhow::Result<()> {
+        let in_force = self.in_force(term, status.policy_version).await?;
+        let followed = Vec::from_iter(in_force.followed_files());
         let fragments = term.sources.iter().flat_map(Source::fragments);
-        let wanted: BTreeSet<_> = fragments.flat_map(|fragment| &fragment.files).collect();
+        let named = fragments.flat_map(|fragment| &fragment.files);
+        let wanted = BTreeSet::from_iter(named.chain(&followed));
         term.secrets.refresh(&self.api, &wanted).await?;
         let revisions = term.sources.iter().map(Source::revision);
         let mut inputs: Vec<String> = revisions.chain(term.secrets.revisions()).collect();
@@ -250,7 +269,6 @@ impl PolicyReconciler {
             missing: &written.missing,
             api_addresses: &api_addresses,
         };
-        let in_force = InForce::read(&self.member).await?;
         let member = AtVersion {
             reconciler: self,
             version: status.policy_version,
@@ -355,7 +373,7 @@ impl Applier for AtVersion<'_> {
             files: merged.files.clone(),
             managed: merged.managed.clone(),
             dry_run: is_dry_run,
-            // Nobody could restart the members for a first hook before it is in the policy.
+            // The door asks each object for its own force. This has it tell what that does.
             force: true,
             ..ApplyConfigRequest::default()
         };

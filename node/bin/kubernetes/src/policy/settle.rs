@@ -2,10 +2,14 @@
 //!
 //! Most refusals name an entry, and its source then gives a version up. Some name none, or one that
 //! is in force and has not changed. The source that causes such a conflict is found by bisection,
-//! and stays as it is in force. So no object holds up another.
+//! and gives its version up too, or else stays as it is in force. So no object holds up another.
 
-use super::merge::{Choice, Conflict, Inputs, Merged, Setbacks};
-use anyhow::ensure;
+use super::{
+    document::Blame,
+    merge::{Inputs, Merged},
+    setbacks::{Choice, Conflict, Setbacks},
+};
+use anyhow::{Context, ensure};
 use evergate_proto::admin::ApplyConfigResponse;
 
 /// The member, as far as it takes documents.
@@ -24,7 +28,7 @@ pub(super) type Settled = (Merged, ApplyConfigResponse);
 pub(super) async fn settle(inputs: &Inputs<'_>, member: &impl Applier) -> anyhow::Result<Settled> {
     let count = inputs.offers.len();
     let mut setbacks = Setbacks::default();
-    // Each pass ends the loop, pins a source, or drops an entry.
+    // Each pass ends the loop, refuses a version, pins a source, or drops an entry.
     loop {
         let mut conflict = match attempt(inputs, setbacks.clone(), member, false).await? {
             Ok(settled) => return Ok(settled),
@@ -46,11 +50,18 @@ pub(super) async fn settle(inputs: &Inputs<'_>, member: &impl Applier) -> anyhow
                 Some(found) => (bad, conflict) = (middle, found),
             }
         }
-        // A resource that is left out has lost its Secret or its pool, as if it were deleted.
-        let is_gone = conflict.choices.get(good) == Some(&Choice::Nothing);
-        if !(is_gone && setbacks.drop_blamed(&conflict)) {
-            let former = setbacks.pinned.insert(good, conflict.reason);
-            ensure!(former.is_none(), "the member's refusals keep changing");
+        let offer = inputs.offers.get(good).context("there is no object")?;
+        match conflict.choices[good] {
+            // What the source takes away must not wait, so it gets its fallback first.
+            Choice::Version(at) if offer.text.is_some() || at + 1 < offer.versions.len() => {
+                setbacks.refuse(at, &Blame::whole(good, conflict.reason));
+            }
+            // A resource that is left out has lost its Secret or its pool, as if it were deleted.
+            Choice::Nothing if setbacks.drop_blamed(&conflict) => {}
+            _ => {
+                let former = setbacks.pinned.insert(good, conflict.reason);
+                ensure!(former.is_none(), "the member's refusals keep changing");
+            }
         }
     }
 }

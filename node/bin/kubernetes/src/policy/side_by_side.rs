@@ -19,7 +19,7 @@ use evergate_proto::admin::{ApplyConfigResponse, Resource, Settings, settings::T
 use evergate_state::{Command, Entry, FormatVersion, State};
 use futures::FutureExt;
 use serde_json::json;
-use std::{cell::RefCell, collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 
 /// A member's state, and the Secret "there".
@@ -67,6 +67,13 @@ impl Cluster {
 
     fn names(&self, table: PolicyTable) -> String {
         table.names(&self.policy()).join(" ")
+    }
+
+    fn keys(&self) -> Vec<String> {
+        let policy = self.policy();
+        let keys = policy.secrets.iter().map(|key| key.secret.expose());
+        keys.map(|key| String::from_utf8_lossy(key).into())
+            .collect()
     }
 
     fn change(&self, given: Policy, origin: Origin) -> Change {
@@ -126,6 +133,7 @@ impl Cluster {
                     version: 0,
                     held_down: record.operator_disables && !record.object_disables,
                     managed_by: record.object,
+                    secret_keys: record.secret_keys,
                 });
             }
         }
@@ -135,12 +143,17 @@ impl Cluster {
     /// The controller applies these sources, and says which it has rejected.
     fn reconcile(&self, sources: &[Source]) -> BTreeMap<usize, Rejection> {
         let offers = Vec::from_iter(sources.iter().map(|source| &source.offer));
+        let in_force = InForce::of(self.resources()).unwrap();
+        let fragments = sources.iter().flat_map(Source::fragments);
+        let missing = (fragments.flat_map(|f| f.files.clone()))
+            .chain(in_force.followed_files())
+            .filter(|file| !self.secrets.path().join(file.to_string()).exists())
+            .map(|file| (file, "there is no such Secret".to_owned()));
         let context = ValidationContext {
             directory: self.secrets.path(),
-            missing: &BTreeMap::new(),
+            missing: &missing.collect(),
             api_addresses: &[],
         };
-        let in_force = InForce::of(self.resources()).unwrap();
         let inputs = Inputs::new(&offers, context, &in_force);
         let (merged, _) = settle(&inputs, self).now_or_never().unwrap().unwrap();
         merged.rejections
@@ -173,6 +186,7 @@ impl Applier for Cluster {
             let object = entry.object.clone();
             let record = Managed {
                 object,
+                secret_keys: entry.secret_keys.clone(),
                 ..Managed::default()
             };
             config
@@ -180,18 +194,25 @@ impl Applier for Cluster {
                 .managed
                 .insert(&entry.kind, &entry.name, record);
         }
-        Ok(
-            match self.pass(self.change(config.policy, Origin::Controller), is_dry_run) {
-                Ok(_) => Ok(ApplyConfigResponse::default()),
-                Err(Refused::Faults(all)) => {
-                    let lines = all
-                        .into_iter()
-                        .map(|fault| fault.into_field_error().to_string());
-                    Err(Vec::from_iter(lines).join("\n"))
-                }
-                Err(other) => Err(other.to_string()),
-            },
-        )
+        let forced = merged.managed.iter().filter(|entry| entry.force);
+        let change = Change {
+            force: true,
+            forced: forced
+                .map(|e| (e.kind.parse().unwrap(), e.name.clone()))
+                .collect(),
+            hook_refusal: Some("hooks are off".to_owned()),
+            ..self.change(config.policy, Origin::Controller)
+        };
+        Ok(match self.pass(change, is_dry_run) {
+            Ok(_) => Ok(ApplyConfigResponse::default()),
+            Err(Refused::Faults(all)) => {
+                let lines = all
+                    .into_iter()
+                    .map(|fault| fault.into_field_error().to_string());
+                Err(Vec::from_iter(lines).join("\n"))
+            }
+            Err(other) => Err(other.to_string()),
+        })
     }
 }
 
@@ -218,6 +239,11 @@ fn site(name: &str, n: u8) -> Source {
         "children": { "net": { "localTs": ["192.168.0.0/24"], "remoteTs": [format!("10.{n}.0.0/16")] } },
     });
     connection(name, spec, None)
+}
+
+fn forced(mut source: Source) -> Source {
+    source.offer.is_forced = true;
+    source
 }
 
 #[test]
@@ -363,13 +389,119 @@ fn an_invalid_config_map_takes_access_away_all_the_same() {
     assert_eq!(cluster.names(CONNECTIONS), "k d n");
     assert!(format!("{:?}", policy.connections[2]).contains("10.4.0.255"));
     assert!(policy.connections[1].disabled);
-    let keys = policy.secrets.iter().map(|key| key.secret.expose());
-    assert!(keys.eq([b"the second key"; 3]));
+    assert_eq!(cluster.keys(), ["the second key"; 3]);
 
     let accepted = json!({ "remote": { "id": "c" } });
     let invalid = json!({ "disabled": true, "dpdDelay": "soon" });
     cluster.reconcile(&[connection("c", invalid, Some(&accepted))]);
     assert!(cluster.policy().connections[0].disabled);
+}
+
+#[test]
+fn a_secret_is_followed_whatever_is_wrong_with_its_config_map() {
+    let good = tables("m", 1) + "[users.u]\npassword_file = 'secrets/there/psk'\n";
+    let displacing = "[secrets.second]\nids = ['b.test', '0.0.0.0']\nsecret = 'k'";
+    for bad in [
+        format!("{good}[oops"),
+        "nonsense".to_owned(),
+        format!("{good}[oops]"),
+        format!("{good}[secrets.s]\nsecret_file = '/etc/shadow'"),
+        format!("{good}{displacing}"),
+        good.replace("ids =", "idz = 1\nids ="),
+        good.replace("there", "misspelt"),
+    ] {
+        let cluster = Cluster::new();
+        let other = own_tables("b", 2).replace("secrets/there/psk", "of b");
+        let reconcile =
+            |text: &str| cluster.reconcile(&[config_map("m", text), config_map("o", &other)]);
+        reconcile(&good);
+        let password = || cluster.policy().users["u"].nt_hash.clone();
+        let first = password();
+        for key in ["the second key", "the third key"] {
+            cluster.set_key(key);
+            assert!(reconcile(&bad)[&0].fell_back, "{bad}");
+            assert_eq!(cluster.keys(), [key, "of b"], "{bad}");
+            assert!(password().is_some() && password() != first, "{bad}");
+        }
+        fs::remove_dir_all(cluster.secrets.path().join("secrets/there")).unwrap();
+        reconcile(&bad);
+        assert_eq!(
+            (cluster.keys(), password()),
+            (vec!["of b".to_owned()], None),
+            "{bad}"
+        );
+        assert_eq!(cluster.names(CONNECTIONS), "m b");
+    }
+}
+
+#[test]
+fn an_emptied_secret_withdraws_its_key() {
+    let cluster = Cluster::new();
+    let sources = [config_map("m", &tables("m", 1))];
+    cluster.reconcile(&sources);
+    cluster.set_key("");
+    cluster.reconcile(&sources);
+    assert!(cluster.keys().is_empty());
+    cluster.set_key("the second key");
+    assert_eq!(cluster.reconcile(&sources), BTreeMap::new());
+    assert_eq!(cluster.keys(), ["the second key"]);
+}
+
+#[test]
+fn a_narrowing_does_not_wait_for_a_mistake_in_its_own_entry() {
+    let narrowed = |policy: &Policy| policy.connections[0].children[0].remote_ts[0].to_string();
+    let cluster = Cluster::new();
+    cluster.reconcile(&[config_map("m", &tables("m", 1))]);
+    let faulty = tables("m", 1).replacen('\n', "\ndpd_delay = 'soon'\n", 1);
+    cluster.reconcile(&[config_map("m", &faulty.replace("/16", "/24"))]);
+    assert_eq!(narrowed(&cluster.policy()), "10.1.0.0/24");
+
+    let spec = |network: &str, secret: &str| {
+        json!({
+            "remote": { "id": "c" },
+            "psk": { "name": secret, "key": "psk" },
+            "children": { "net": { "remoteTs": [network] } },
+        })
+    };
+    let accepted = spec("10.2.0.0/16", "there");
+    for (network, left) in [
+        ("10.2.0.0/24", "10.2.0.0/24"),
+        ("10.0.0.0/8", "10.2.0.0/16"),
+        ("10.3.0.0/16", "10.2.0.0/16"),
+    ] {
+        cluster.reconcile(&[connection("c", spec(network, "misspelt"), Some(&accepted))]);
+        assert_eq!(narrowed(&cluster.policy()), left);
+        assert_eq!(cluster.keys(), ["the first key"]);
+    }
+}
+
+#[test]
+fn an_invalid_config_map_gives_nothing() {
+    let former = tables("m", 1) + "[access.web]\nusers = ['a']\nto = ['192.168.0.5']\n";
+    let cluster = Cluster::new();
+    cluster.reconcile(&[config_map("m", &former)]);
+    let before = cluster.policy();
+    let wider = former
+        .replace("'a'", "'a', 'b'")
+        .replace("0.0/16", "0.0/16', '10.7.0.0/16");
+    let invalid = wider + &tables("n", 2) + "[users.b]\n[quotas.b]\nusers = ['b']\nrate = 'slow'";
+    let rejections = cluster.reconcile(&[config_map("m", &invalid)]);
+    assert!(rejections[&0].reason.contains("quotas.b"));
+    assert_eq!(cluster.policy(), before);
+}
+
+#[test]
+fn an_objects_first_hook_that_cannot_run_needs_force() {
+    let cluster = Cluster::new();
+    let hooked = || config_map("m", "[connections.m.children.n]\nupdown = '/bin/true'");
+    let rejections = cluster.reconcile(&[site("a", 1), hooked()]);
+    assert!(rejections.len() == 1 && rejections[&1].reason.contains("hooks are off"));
+    assert_eq!(cluster.names(CONNECTIONS), "a");
+    assert_eq!(
+        cluster.reconcile(&[site("a", 1), forced(hooked())]),
+        BTreeMap::new()
+    );
+    assert!(cluster.policy().has_hooks());
 }
 
 #[test]
@@ -470,6 +602,37 @@ fn a_second_key_for_a_site_is_refused_whatever_else_changes() {
     let rejections = cluster.reconcile(&[second(), site("b", 2)]);
     assert!(rejections[&0].reason.contains("evergate.io/force"));
     assert_eq!(cluster.names(PolicyTable::Secrets), "psk/b");
+}
+
+#[test]
+fn no_object_takes_a_site_that_is_offline_unless_it_is_forced() {
+    let own = own_tables("m", 1).replace("secrets/there/psk", "of m");
+    let first = "[connections.first]\nremote.id = 'first.test'\n";
+    let former = first.to_owned() + &own;
+    for taking in [
+        former.replace("['m.test']", "['m.test', 'b.test', '0.0.0.0']"),
+        format!("{former}[secrets.q]\nids = ['b.test', '%any']\nsecret = 'another'"),
+        former.replace("first.test", "b.test"),
+        format!("{former}[connections.anybody]"),
+    ] {
+        let cluster = Cluster::new();
+        cluster.reconcile(&[config_map("m", &former), site("b", 2)]);
+        // That the site changes in the same round is no consent.
+        let rejections = cluster.reconcile(&[config_map("m", &taking), site("b", 3)]);
+        assert_eq!(Vec::from_iter(rejections.keys()), [&0], "{taking}");
+        assert!(rejections[&0].reason.contains("evergate.io/force"));
+        let sources = [forced(config_map("m", &taking)), site("b", 3)];
+        assert_eq!(cluster.reconcile(&sources), BTreeMap::new());
+    }
+}
+
+#[test]
+fn a_site_may_trade_the_key_of_its_group_for_its_own() {
+    let cluster = Cluster::new();
+    let group = || config_map("m", "[secrets.group]\nids = ['*.test']\nsecret = 'of all'");
+    let keyless = connection("b", json!({ "remote": { "id": "b.test" } }), None);
+    cluster.reconcile(&[group(), keyless]);
+    assert_eq!(cluster.reconcile(&[group(), site("b", 2)]), BTreeMap::new());
 }
 
 #[test]

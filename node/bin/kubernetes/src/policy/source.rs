@@ -1,6 +1,7 @@
 //! The Kubernetes objects that make up the policy.
 
 use super::{
+    fallback,
     fragment::{Fragment, FragmentError},
     merge::Offer,
     users,
@@ -22,7 +23,7 @@ use std::cmp::Reverse;
 /// The annotation by which the chart asks for the gateways of its ConfigMap to be shared.
 const SHARES_GATEWAYS: &str = "evergate.io/shared-gateways";
 
-/// The annotation that lets the new entries of an object end the tunnels of others.
+/// The annotation that stands for `--force`.
 const FORCE: &str = "evergate.io/force";
 
 /// The kind of a source.
@@ -119,21 +120,24 @@ impl Source {
         };
         let earlier = resource.status.last_accepted_spec.as_deref();
         let earlier = earlier.filter(|_| !resource.is_settled());
-        let earlier = earlier.and_then(|json| fallback(json, &resource.spec));
-        let specs = [(object.spec(), resource.is_settled())].into_iter();
-        let specs = specs.chain(earlier.iter().map(|spec| (spec, true)));
-        let version = |(spec, is_accepted)| {
+        let earlier = earlier.and_then(|json| last_accepted(json, &resource.spec));
+        let version = |spec, is_accepted| {
             let fragment = fragment(&object.name_any(), spec)?;
             Ok(Fragment {
                 is_accepted,
                 ..fragment
             })
         };
+        let mut versions = vec![version(object.spec(), resource.is_settled())];
+        if let Some(Ok(accepted)) = earlier.as_ref().map(|spec| version(spec, true)) {
+            let fallbacks = fallback::versions(&accepted, versions[0].as_ref().ok());
+            versions.extend(fallbacks.into_iter().map(Ok));
+        }
         Self {
             kind,
             object: reference(object),
             offer: Offer {
-                versions: specs.map(version).collect(),
+                versions,
                 // A user's key names the tunnels that it takes over.
                 is_forced: is_user || is_forced(object),
                 object: format!("{} {}", K::kind(&()), object.name_any()),
@@ -146,7 +150,7 @@ impl Source {
 }
 
 /// The spec that was accepted last, and disabled if the `new` one is.
-fn fallback<S: DeserializeOwned>(accepted: &str, new: &str) -> Option<S> {
+fn last_accepted<S: DeserializeOwned>(accepted: &str, new: &str) -> Option<S> {
     let [accepted, new] = [accepted, new].map(serde_json::from_str::<serde_json::Value>);
     let mut accepted = accepted.ok()?;
     if new.is_ok_and(|new| new["disabled"] == true) {

@@ -38,16 +38,13 @@ impl Observation {
                 reason,
                 fell_back,
                 disables,
-                is_partial,
             }) => match fell_back {
-                _ if *is_partial => (
-                    "Invalid",
-                    format!("{reason}; only the valid entries are applied"),
-                ),
                 true if *disables => ("Invalid", format!("{reason}; the user is disabled")),
                 true => (
                     "Invalid",
-                    format!("{reason}; the previous version stays in force"),
+                    format!(
+                        "{reason}; the previous version stays in force, less what this one takes away"
+                    ),
                 ),
                 false => ("Invalid", reason.clone()),
             },

@@ -3,7 +3,8 @@
 use super::{
     fragment::{Fragment, FragmentError},
     in_force::InForce,
-    merge::{Inputs, Merged, Setbacks, ValidationContext},
+    merge::{Inputs, Rejection, ValidationContext},
+    setbacks::Setbacks,
     source::{Kind, Source},
     users,
 };
@@ -11,7 +12,7 @@ use crate::{
     files::write_private,
     resources::{VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
-use evergate_ike::policy::{Connection, EapServer, LocalAuth, RemoteAuth};
+use evergate_ike::policy::{Connection, EapServer, LocalAuth, Policy, RemoteAuth};
 use evergate_provision::pki;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -51,6 +52,12 @@ fn spec(mut fields: Value) -> Value {
     fields
 }
 
+/// The outcome of merging, as the member would read it.
+struct Merged {
+    policy: Policy,
+    rejections: BTreeMap<usize, Rejection>,
+}
+
 /// Merges a ConfigMap's text with resources. The Secrets "there" and "tls" exist. The error is the
 /// reason against the ConfigMap.
 fn merged(text: &str, sources: &[Source]) -> Result<Merged, String> {
@@ -88,7 +95,10 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, String> {
     let mut merged = merged.unwrap();
     match merged.rejections.remove(&0) {
         Some(rejection) => Err(rejection.reason),
-        None => Ok(merged),
+        None => Ok(Merged {
+            policy: merged.document.validate(dir.path()).unwrap().0,
+            rejections: merged.rejections,
+        }),
     }
 }
 
@@ -209,9 +219,7 @@ fn a_faulty_object_costs_neither_others_nor_its_own_earlier_version() {
         user("group", "*@example.org", "there"),
     ];
     let text = "[connections.twice.children.net]\nlocal_ts = ['10.3.0.0/16']";
-    let Merged {
-        policy, rejections, ..
-    } = merged(text, &sources).unwrap();
+    let Merged { policy, rejections } = merged(text, &sources).unwrap();
     let names: Vec<&str> = policy.connections.iter().map(|c| c.name.as_str()).collect();
     assert_eq!(names, ["twice", "edited", "sound"]);
     let expected = [
@@ -259,7 +267,9 @@ fn files_are_keys_of_secrets_and_nothing_else() {
             format!("[secrets.a]\nsecret_file = '{path}'"),
             format!("[[connections.a.remote]]\ncacerts = ['{path}']"),
         ] {
-            assert!(Fragment::parse(&text).err() == Some(FragmentError::Path(path.into())));
+            assert!(
+                Fragment::parse(&text).unwrap().fault == Some(FragmentError::Path(path.into()))
+            );
         }
     }
 }
@@ -277,9 +287,7 @@ fn the_key_of_a_connection_fits_no_other_peer_and_outranks_no_user() {
         with_key("group", json!({ "id": "*@example.org" })),
         user("alice", "alice@example.org", "there"),
     ];
-    let Merged {
-        policy, rejections, ..
-    } = merged("", &sources).unwrap();
+    let Merged { policy, rejections } = merged("", &sources).unwrap();
     assert!(rejections.len() == 1 && rejections[&1].reason.contains("remote.id"));
     let key = |id: &str| policy.secret(&"gw.example".parse().unwrap(), &id.parse().unwrap());
     assert!(key("b.example").is_some() && key("c.example").is_none());
@@ -312,9 +320,7 @@ fn certificates_come_from_secrets_of_the_usual_form() {
         connection("a", spec(fields.clone()), None),
         connection("b", spec(fields), None),
     ];
-    let Merged {
-        policy, rejections, ..
-    } = merged("", &sources).unwrap();
+    let Merged { policy, rejections } = merged("", &sources).unwrap();
     assert_eq!(rejections, BTreeMap::new());
     for Connection { auth, .. } in &policy.connections {
         assert!(
@@ -341,9 +347,7 @@ fn an_authority_has_its_crl_in_a_secret() {
         authority("bad", "tls.crt"),
         connection("people", spec(people), None),
     ];
-    let Merged {
-        policy, rejections, ..
-    } = merged("", &sources).unwrap();
+    let Merged { policy, rejections } = merged("", &sources).unwrap();
     assert_eq!(policy.held_crls().len(), 1);
     assert!(rejections[&2].reason.contains("CRL"), "{rejections:?}");
     assert_eq!(rejections.len(), 1);
@@ -411,9 +415,7 @@ fn a_user_has_the_password_in_a_secret() {
         with("erin", json!({ "psk": there, "groups": ["staff"] })),
         connection("people", spec(people), None),
     ];
-    let Merged {
-        policy, rejections, ..
-    } = merged("", &sources).unwrap();
+    let Merged { policy, rejections } = merged("", &sources).unwrap();
     assert_eq!(Vec::from_iter(rejections.into_keys()), [2, 3]);
     let by_hand = "[users.carol]\npassword = 'a key of some length'\ngroups = ['staff']";
     let by_hand = evergate_config::parse(by_hand, ".".as_ref()).unwrap();

@@ -7,7 +7,10 @@ use super::{
         Violations, host_networks, local_networks, outer, own_networks, route_advice, texts,
     },
 };
-use crate::{access::audit::Audited, pki};
+use crate::{
+    access::audit::{self, Audited},
+    pki,
+};
 use evergate_api::{AdminError, blocking};
 use evergate_config::{PolicyTable, edit::Edited};
 use evergate_handle::MemberHandle;
@@ -252,7 +255,11 @@ impl PolicyCall<'_> {
         mut request: EnableRemoteAccessRequest,
     ) -> Result<(ApplyConfigResponse, EnableRemoteAccessResponse), DocumentError> {
         // This comes first, so that a wrong request creates no CA.
-        let name = checked(&self.node.policy(), &request)?.name;
+        let name = checked(&self.node.policy(), &request)
+            .inspect_err(|error| {
+                audit::refused(self.node, &self.call, &self.arguments, error.code(), error);
+            })?
+            .name;
         if request.acme.is_none() && request.certificate.is_none() {
             let audited = Audited::begin(self.node, &self.call, &self.arguments).await?;
             let certified = self.certify(name, &request.permit).await;

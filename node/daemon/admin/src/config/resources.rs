@@ -51,6 +51,7 @@ pub(super) fn managed_entries(
         let name = canonical(table, entry.name);
         let record = Managed {
             object: clipped(&entry.object),
+            secret_keys: entry.secret_keys,
             ..Managed::default()
         };
         all.insert(table.key(), &name, record);
@@ -102,6 +103,7 @@ async fn read(
             version,
             held_down: record.operator_disables && !record.object_disables,
             managed_by: record.object,
+            secret_keys: record.secret_keys,
         }
     };
     let export = move || -> Result<Vec<Resource>, AdminError> {

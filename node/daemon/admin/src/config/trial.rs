@@ -35,13 +35,7 @@ pub(crate) fn deadline_ms(node: &MemberHandle) -> Option<u64> {
     let deadline = node
         .replica
         .read(|state| Some(state.policy_trial()?.deadline));
-    // The cluster's clock stands still while all members are down. Whole seconds keep this stable.
-    let (calendar, now) = (node.clock.calendar().0, node.clock.now().0);
-    let skew = (calendar.abs_diff(now) + 500) / 1000 * 1000;
-    Some(match calendar > now {
-        true => deadline?.0 + skew,
-        false => deadline?.0.saturating_sub(skew),
-    })
+    Some(node.clock.shown(deadline?))
 }
 
 pub(crate) async fn confirm(

@@ -62,11 +62,7 @@ fn a_gateway_is_open_while_a_current_owner_wants_it() {
         member: member.into(),
         incarnation,
     };
-    let mut start = vec![Command::SetPolicy {
-        author: String::new(),
-        expected: 0,
-        policy: Arc::new(policy()),
-    }];
+    let mut start = vec![Command::unguarded_policy(0, Arc::new(policy()))];
     for (n, member) in (0..).zip(["a", "b", "c"]) {
         start.push(register(member, 1));
         start.push(Command::AssignGateway {

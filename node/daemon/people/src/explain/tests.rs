@@ -103,11 +103,7 @@ fn state_with(connections: Vec<Connection>, rules: Vec<AccessRule>) -> State {
         ..User::default()
     };
     policy.users.insert("carol".into(), carol);
-    let set = Command::SetPolicy {
-        author: String::new(),
-        expected: 0,
-        policy: Arc::new(policy),
-    };
+    let set = Command::unguarded_policy(0, Arc::new(policy));
     let mut state = State::new();
     let raise = Command::RaiseFormatVersion(FormatVersion::SECOND);
     apply(&mut state, vec![raise, set]);

@@ -18,6 +18,10 @@ pub struct Managed {
     /// Whether the operator has disabled the entry, which no change of the object undoes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub operator_disables: bool,
+    /// The keys of the entry that name Secrets with peers' credentials, in TOML. By them, the
+    /// controller follows those Secrets while it cannot read the object.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub secret_keys: String,
 }
 
 /// The managed entries, by `TABLE.NAME`.

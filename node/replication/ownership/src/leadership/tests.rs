@@ -52,11 +52,7 @@ impl Scene {
         };
         let mut policy = Policy::default();
         policy.gateways.extend((1..=3).map(gateway));
-        scene.commit(Command::SetPolicy {
-            expected: 0,
-            policy: policy.into(),
-            author: String::new(),
-        });
+        scene.commit(Command::unguarded_policy(0, policy.into()));
         for Owner {
             member,
             incarnation,
@@ -247,11 +243,10 @@ fn a_member_that_returns_gets_a_sibling_although_nothing_is_rebalanced() {
     for gateway in &mut policy.gateways {
         (gateway.outer, gateway.shared) = (vec!["192.0.2.2/32".parse().unwrap()], true);
     }
-    scene.commit(Command::SetPolicy {
-        expected: scene.state.policy_version(),
-        policy: policy.into(),
-        author: String::new(),
-    });
+    scene.commit(Command::unguarded_policy(
+        scene.state.policy_version(),
+        policy.into(),
+    ));
     assert_eq!(scene.run(5000, &ALL[..2])[2], 0);
     assert_eq!(scene.run(5000, &ALL), [1, 1, 1]);
 }

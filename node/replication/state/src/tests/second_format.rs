@@ -16,6 +16,7 @@ use evergate_model::{
     KeyDigest, MemberKey,
     portal::{Portal, ProfileSettings},
 };
+use evergate_permit::Permit;
 use std::time::Duration;
 
 const SIBLING: GatewayId = GatewayId(2);
@@ -125,7 +126,7 @@ fn begin() -> Vec<Command> {
             author: "root".into(),
             confirm_within,
         };
-        commands.extend(proposal.commands(77 + expected));
+        commands.extend(proposal.commands(Permit::issue(), 77 + expected));
     }
     commands
 }

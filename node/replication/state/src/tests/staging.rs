@@ -9,6 +9,7 @@ use evergate_ike::{
     policy::{Change, Connection, Policy, User},
     samples,
 };
+use evergate_permit::Permit;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Enough sites for three parts.
@@ -51,7 +52,7 @@ fn proposal(state: &State, after: Policy) -> PolicyProposal {
 
 /// The commands as other members get them.
 fn commands(state: &State, proposal: PolicyProposal, change: u64) -> Vec<Command> {
-    let own = proposal.commands(change);
+    let own = proposal.commands(Permit::issue(), change);
     let mut bytes = crate::Entry::head(state.clock(), own.len());
     for command in own {
         command.encode(state.format_version(), &mut bytes).unwrap();

@@ -116,6 +116,7 @@ fn records(change: &Change, given: &HashSet<Key<'_>>) -> ManagedEntries {
                 object: listed.object.clone(),
                 object_disables: change.given.is_disabled(table, name) == Some(true),
                 operator_disables: false,
+                secret_keys: listed.secret_keys.clone(),
             };
             all.insert(table, name, record);
         }

@@ -67,7 +67,7 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 }
 
 /// Finds an earlier connection that shadows this one.
-fn shadowing<'a>(policy: &'a Policy, connection: &'a Connection) -> Option<&'a Connection> {
+pub fn shadowing<'a>(policy: &'a Policy, connection: &'a Connection) -> Option<&'a Connection> {
     let all = &policy.connections;
     let first_among = |rivals: &mut dyn Iterator<Item = &'a Connection>| {
         let mut earlier = rivals.take_while(|c| all.precedes(&c.name, &connection.name));

@@ -16,6 +16,7 @@ mod secrets;
 
 pub use access::confinements;
 pub use certificates::{age, renewal_overdue};
+pub use connections::shadowing;
 pub use fallbacks::widenings;
 
 use crate::{Config, Problem, Severity, TableRef};

@@ -409,11 +409,10 @@ impl Spare {
             secret: Secret::new(self.address.into()),
         };
         self.disk.commit(rotate).unwrap();
-        let set = Command::SetPolicy {
-            author: String::new(),
-            expected: self.parts.log.read(State::policy_version),
-            policy: self.parts.policy.load_full(),
-        };
+        let set = Command::unguarded_policy(
+            self.parts.log.read(State::policy_version),
+            self.parts.policy.load_full(),
+        );
         assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
         let (sender, events) = mpsc::channel(1024);
         let ip: IpAddr = self.address.parse().unwrap();
@@ -493,11 +492,10 @@ impl Host {
     /// Commits the policy of another configuration, and puts it in force.
     pub(super) async fn apply(&self, text: &str) {
         let policy = Arc::new(parse(text, std::path::Path::new(".")).unwrap().policy);
-        let set = Command::SetPolicy {
-            author: String::new(),
-            expected: self.service.parts.log.read(State::policy_version),
-            policy: Arc::clone(&policy),
-        };
+        let set = Command::unguarded_policy(
+            self.service.parts.log.read(State::policy_version),
+            Arc::clone(&policy),
+        );
         assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
         self.service.parts.policy.store(policy);
         self.service.policy_changed(None).await;

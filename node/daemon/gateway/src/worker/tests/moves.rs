@@ -29,13 +29,14 @@ fn add_sibling(host: &Host) {
         hook: None,
         shared: true,
     };
-    let set = host.service.parts.log.read(|state| Command::SetPolicy {
-        author: String::new(),
-        expected: state.policy_version(),
-        policy: Arc::new(Policy {
-            gateways: [host.service.gateway, SIBLING.0].map(gateway).into(),
-            ..Policy::clone(state.policy())
-        }),
+    let set = host.service.parts.log.read(|state| {
+        Command::unguarded_policy(
+            state.policy_version(),
+            Arc::new(Policy {
+                gateways: [host.service.gateway, SIBLING.0].map(gateway).into(),
+                ..Policy::clone(state.policy())
+            }),
+        )
     });
     let register = Command::RegisterMember {
         member: "n".into(),

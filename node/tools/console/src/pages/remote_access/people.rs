@@ -20,9 +20,10 @@ use axum::{
     routing::{get, post},
 };
 use evergate_proto::admin::{
-    self, AddUserRequest, AddressHolding, EndSignInRequest, GetPersonRequest, IkeSa,
-    InviteUserRequest, ListAddressHistoryRequest, ListSasRequest, ListUsersRequest, LostAccess,
-    RemoteAccess, RemoveUserRequest, Replacement, Restriction, Role, UpdateUserRequest, User,
+    self, AddUserRequest, AddressHolding, ApplyConfigResponse, EndSignInRequest, GetPersonRequest,
+    IkeSa, InviteUserRequest, ListAddressHistoryRequest, ListSasRequest, ListUsersRequest,
+    LostAccess, RemoteAccess, RemoveUserRequest, Replacement, Restriction, Role, UpdateUserRequest,
+    User,
 };
 use std::collections::BTreeSet;
 use tonic::{Code, Status};
@@ -236,15 +237,22 @@ fn groups(form: &Fields) -> Vec<String> {
     form.all("groups").map(str::to_owned).collect()
 }
 
-/// Leads to the page of a user after a change, and says what that does.
-fn changed(user: &User, outcome: &str) -> Page {
+/// The `outcome` of a change of a user, and what that does. Warnings come first, because a long
+/// notice is cut.
+fn told(outcome: &str, applied: Option<&ApplyConfigResponse>) -> String {
     let mut sentences = vec![outcome.to_owned()];
-    if let Some(applied) = &user.applied {
+    if let Some(applied) = applied {
+        sentences.extend(applied.warnings.iter().map(|text| show::warning(text)));
         sentences.extend(applied.effects.iter().map(|e| show::sentence(&e.text)));
         let ended = |loss: &LostAccess| format!("A tunnel ends: {}.", loss.reason);
         sentences.extend(applied.losses.iter().map(ended));
     }
-    done(&path_of(&user.name), &sentences.join(" "))
+    sentences.join(" ")
+}
+
+/// Leads to the page of a user after a change.
+fn changed(user: &User, outcome: &str) -> Page {
+    done(&path_of(&user.name), &told(outcome, user.applied.as_ref()))
 }
 
 async fn add(Submitted(visit, form): Submitted) -> Page {
@@ -298,15 +306,14 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
 }
 
 async fn set_disabled(visit: &Visit, name: String, disabled: bool) -> Page {
-    let path = path_of(&name);
     let request = UpdateUserRequest {
         name,
         disabled: Some(disabled),
         ..Default::default()
     };
-    visit.api().update_user(request).await?;
-    done(
-        &path,
+    let user = one(visit.api().update_user(request)).await?;
+    changed(
+        &user,
         if disabled {
             "The person is disabled."
         } else {
@@ -376,10 +383,11 @@ async fn invitation(visit: &Visit, name: String, groups: Vec<String>) -> Result<
     };
     let invitation = one(visit.api().invite_user(request)).await?;
     let end = show::relative(invitation.expires_at_ms);
+    let usage = format!("Send this link to the person alone. It works once, and expires {end}.");
     let handout = Handout {
         visit,
         title,
-        usage: format!("Send this link to the person alone. It works once, and expires {end}."),
+        usage: told(&usage, invitation.applied.as_ref()),
         secret: invitation.link,
         is_path: false,
         back: PEOPLE.0,
@@ -418,12 +426,10 @@ async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
 }
 
 async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
-    visit
-        .api()
-        .remove_user(RemoveUserRequest {
-            name,
-            forget: false,
-        })
-        .await?;
-    done("/people", "The person is removed.")
+    let forget = false;
+    let removed = one(visit.api().remove_user(RemoveUserRequest { name, forget })).await?;
+    done(
+        "/people",
+        &told("The person is removed.", removed.applied.as_ref()),
+    )
 }
