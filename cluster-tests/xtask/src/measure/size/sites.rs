@@ -1,8 +1,8 @@
 //! The cost of a change and of a handshake, and the memory for a site, on a standalone member.
 //!
 //! Each site has a connection and a pre-shared key, written out in full. The first half of the
-//! sites have fixed addresses, and stay down. The others are known by their names only, and have
-//! tunnels during the changes.
+//! sites have fixed addresses and a /24 each, and stay down. The others are single hosts that are
+//! known by their names only, and have tunnels during the changes.
 
 use super::{Args, PATIENCE, settle, standalone, until_serving};
 use crate::measure::{
@@ -29,6 +29,7 @@ const CHANGES: u32 = 200;
 const LOADS: u32 = 20;
 
 const CHANGE_CPU: &str = "change, CPU ms of the member";
+const ADDITION_CPU: &str = "one more site with a network, CPU ms of the member";
 const CHANGE_BYTES: &str = "change, bytes written";
 const HANDSHAKE_CPU: &str = "handshake and deletion, CPU ms";
 const MEMORY: &str = "memory, MiB";
@@ -80,7 +81,7 @@ pub(super) fn measure(args: &Args, results: &mut Results) -> Result<Vec<Line>> {
         }
         for mut line in results.lines(&case, None) {
             let baseline = match &line.own.figure[..] {
-                CHANGE_CPU | CHANGE_BYTES => Some((subject.case(FEW), 2.0)),
+                CHANGE_CPU | ADDITION_CPU | CHANGE_BYTES => Some((subject.case(FEW), 2.0)),
                 HANDSHAKE_CPU => Some((subject.case(SOME), 1.2)),
                 MEMORY_PER_SITE if subject != Subject::Charon && size <= args.sites[0] => {
                     Some((Subject::Charon.case(args.sites[0]), 0.5))
@@ -102,6 +103,16 @@ pub(super) fn network_of(client: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 128, 0, 1)) + client)
 }
 
+/// The remote selector of a site: the address of its client, or a network if it is `fixed`.
+fn selector_of(client: u32, is_fixed: bool) -> String {
+    if is_fixed {
+        let first = u32::from(Ipv4Addr::new(11, 0, 0, 0)) + (client << 8);
+        format!("{}/24", Ipv4Addr::from(first))
+    } else {
+        network_of(client).to_string()
+    }
+}
+
 /// The outer address of a site that has a fixed one.
 pub(super) fn address_of(client: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(100, 64, 0, 1)) + client)
@@ -111,7 +122,7 @@ pub(super) fn address_of(client: u32) -> Ipv4Addr {
 /// addresses, from which the clients do not come.
 pub(super) fn tables(size: u32, fixed: Range<u32>) -> String {
     let site = |client| {
-        let network = network_of(client);
+        let network = selector_of(client, fixed.contains(&client));
         let address = format!("remote_addrs = ['{}']\n", address_of(client));
         let address = if fixed.contains(&client) {
             &address
@@ -131,7 +142,7 @@ pub(super) fn tables(size: u32, fixed: Range<u32>) -> String {
 /// The memory of charon, as its packages ship it, with the same sites.
 fn charon(size: u32, turn: &mut Turn<'_>) -> Result<()> {
     let connection = |client| {
-        let network = network_of(client);
+        let network = selector_of(client, client < size / 2);
         let address = format!("remote_addrs = {}\n", address_of(client));
         let address = if client < size / 2 { &address } else { "" };
         format!(
@@ -217,28 +228,41 @@ fn handshakes(crowd: &mut Crowd, sites: Range<u32>, turn: &mut Turn<'_>) -> Resu
     )
 }
 
-/// Changes a site with a fixed address, and one with a tunnel, in turn. What the member uses in the
-/// same time without a change, such as for watching its tunnels, is subtracted.
+/// Changes a site with a fixed address, and one with a tunnel, in turn. Then adds sites, each in
+/// the place of the one before it, so that their number stays the same.
 fn changes(crowd: &mut Crowd, size: u32, count: u32, turn: &mut Turn<'_>) -> Result<()> {
     let pids = [crowd.pid(0)?];
-    let before = (settle(&pids)?.cpu, written(pids[0])?, Instant::now());
-    for n in 1..=count {
-        let site = format!("site{}", n % 2 * (size - 1));
-        crowd.members[0].ctl(&[
-            "set",
-            "connection",
-            &site,
-            &format!("dpd_delay={}m", 60 + n),
-        ])?;
-    }
-    let after = (settle(&pids)?.cpu, written(pids[0])?, before.2.elapsed());
-    let rest = after.2.max(secs(10));
-    sleep(rest);
-    let idle = (Usage::of(&pids)?.cpu - after.0).div_duration_f64(rest);
+    let ctl = |line: String| crowd.members[0].ctl(&Vec::from_iter(line.split(' ')));
+    let cost = |change: &dyn Fn(u32) -> String| {
+        let before = (settle(&pids)?.cpu, written(pids[0])?, Instant::now());
+        (1..=count).try_for_each(|n| ctl(change(n)).map(drop))?;
+        let after = (settle(&pids)?.cpu, written(pids[0])?, before.2.elapsed());
+        // What the member uses in that time without a change, such as for watching its tunnels, is
+        // subtracted.
+        let rest = after.2.max(secs(10));
+        sleep(rest);
+        let idle = (Usage::of(&pids)?.cpu - after.0).div_duration_f64(rest);
+        let used = ms(after.0 - before.0) - idle * ms(after.2);
+        let [used, bytes] = [used, after.1 - before.1].map(|sum| sum / f64::from(count));
+        anyhow::Ok((idle, used, bytes))
+    };
+    let (idle, used, bytes) = cost(&|n| {
+        let site = n % 2 * (size - 1);
+        format!("set connection site{site} dpd_delay={}m", 60 + n)
+    })?;
     turn.add("idle, CPU ms a second", idle * 1000.0)?;
-    let used = ms(after.0 - before.0) - idle * ms(after.2);
-    turn.add(CHANGE_CPU, used / f64::from(count))?;
-    turn.add(CHANGE_BYTES, (after.1 - before.1) / f64::from(count))
+    turn.add(CHANGE_CPU, used)?;
+    turn.add(CHANGE_BYTES, bytes)?;
+    let addition = |n| {
+        let network = selector_of(size + n, true);
+        format!(
+            "set connection more{n} --create remote.id=more-{n}.test children.net={{}} \
+             children.net.local_ts=10.10.2.0/24 children.net.remote_ts={network}"
+        )
+    };
+    ctl(addition(0))?;
+    let (_, used, _) = cost(&|n| format!("{} --replace more{}", addition(n), n - 1))?;
+    turn.add(ADDITION_CPU, used)
 }
 
 /// The bytes that a process has passed to write calls (proc_pid_io(5)).

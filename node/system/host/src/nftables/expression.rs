@@ -32,6 +32,10 @@ const META_IN_TYPE: u32 = 8;
 const META_OUT_TYPE: u32 = 9;
 /// The fragment header of IPv6.
 const FRAGMENT: u8 = 44;
+/// The operations of the `exthdr` expression, and its flag that only asks for presence.
+const EXTENSION_OF_IPV6: u32 = 0;
+const EXTENSION_OF_IPV4: u32 = 2;
+const EXTENSION_PRESENT: u32 = 1;
 const META_SECPATH: u32 = 25;
 const META_TRACE: u32 = 12;
 const META_RANDOM: u32 = 24;
@@ -104,6 +108,10 @@ pub enum Expression<'a> {
     LocalOnInput,
     /// Matches an IPv6 fragment whose fragmentable part begins with this header.
     FragmentOf(u8),
+    /// Matches an IPv4 packet that has the option of this type.
+    HasOption(u8),
+    /// Matches an IPv6 packet that has this extension header.
+    HasHeader(u8),
     /// Looks up a field of the packet in a set.
     In {
         /// The base of the offset.
@@ -125,10 +133,14 @@ pub enum Expression<'a> {
     SourceWithin(IpNet),
     /// Matches the destination address by its network, likewise.
     DestinationWithin(IpNet),
+    /// Looks up the destination's prefix of this one's length in a set, likewise.
+    DestinationPrefixIn(IpNet, &'a str),
     /// Matches the source port, in a rule that has matched the protocol.
     SourcePort(u16),
     /// Matches the destination port, likewise.
     DestinationPort(u16),
+    /// Matches a destination port below this one, likewise.
+    DestinationPortBelow(u16),
     /// Matches the input interface by name.
     FromName(&'a str),
     /// Matches input interfaces whose names begin with this prefix.
@@ -249,12 +261,20 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Local => is_local(list, FIB_DESTINATION),
         Expression::LocalOnInput => is_local(list, FIB_DESTINATION | FIB_INPUT),
         Expression::FragmentOf(header) => equals(behind_fragment_header(list), &[header]),
+        Expression::HasOption(kind) => is_present(list, EXTENSION_OF_IPV4, kind),
+        Expression::HasHeader(kind) => is_present(list, EXTENSION_OF_IPV6, kind),
         Expression::Source(address) => has_address(list, address, (12, 8)),
         Expression::Destination(address) => has_address(list, address, (16, 24)),
         Expression::SourceWithin(net) => is_within(list, net, |(source, _)| source),
         Expression::DestinationWithin(net) => is_within(list, net, |(_, destination)| destination),
+        Expression::DestinationPrefixIn(length, set) => lookup(
+            prefix(list, length, |(_, destination)| destination),
+            set,
+            false,
+        ),
         Expression::SourcePort(port) => has_port(list, port, 0),
         Expression::DestinationPort(port) => has_port(list, port, 2),
+        Expression::DestinationPortBelow(port) => port_is_below(list, port),
         Expression::FromName(name) => equals(meta(list, META_IN_NAME), &padded(name)),
         Expression::FromPrefix(start) => equals(meta(list, META_IN_NAME), start.as_bytes()),
         Expression::FromType(kind) => equals(meta(list, META_IN_TYPE), &kind.to_ne_bytes()),
@@ -474,6 +494,18 @@ fn behind_fragment_header(list: Attributes) -> Attributes {
     list.expression("exthdr", data)
 }
 
+/// Matches if the packet has an option or an extension header.
+fn is_present(list: Attributes, operation: u32, kind: u8) -> Attributes {
+    let data = Attributes::default()
+        .number(1, REGISTER)
+        .bytes(2, &[kind])
+        .number(3, 0)
+        .number(4, 1)
+        .number(5, EXTENSION_PRESENT)
+        .number(6, operation);
+    equals(list.expression("exthdr", data), &[1])
+}
+
 /// Loads a property of the packet.
 fn meta(list: Attributes, key: u32) -> Attributes {
     let data = Attributes::default().number(1, REGISTER).number(2, key);
@@ -540,15 +572,25 @@ fn has_port(list: Attributes, port: u16, offset: u32) -> Attributes {
     )
 }
 
-/// Compares the prefix of the address that `side` picks from the offsets of both.
-fn is_within(list: Attributes, net: IpNet, side: fn((u32, u32)) -> u32) -> Attributes {
+fn port_is_below(list: Attributes, port: u16) -> Attributes {
+    let destination = payload(list, Base::Transport, 2, 2);
+    compare(destination, LESS, &port.to_be_bytes())
+}
+
+/// Loads the address that `side` picks from the offsets of both, cut to the length of `net`.
+fn prefix(list: Attributes, net: IpNet, side: fn((u32, u32)) -> u32) -> Attributes {
     let offset = side(ADDRESS_OFFSETS[usize::from(net.addr().is_ipv6())]);
     let len = u32::from(net.max_prefix_len() / 8);
-    let mut address = payload(list, Base::Network, offset, len);
+    let address = payload(list, Base::Network, offset, len);
     if net.prefix_len() < net.max_prefix_len() {
-        address = masked(address, &octets(net.netmask()));
+        masked(address, &octets(net.netmask()))
+    } else {
+        address
     }
-    equals(address, &octets(net.network()))
+}
+
+fn is_within(list: Attributes, net: IpNet, side: fn((u32, u32)) -> u32) -> Attributes {
+    equals(prefix(list, net, side), &octets(net.network()))
 }
 
 fn has_status(list: Attributes, bit: u32) -> Attributes {
