@@ -493,6 +493,13 @@ pub struct Person {
     /// Whether there are further `destinations`.
     #[prost(bool, tag = "15")]
     pub has_more_destinations: bool,
+    /// The addresses that may open connections to the user's devices, with the protocols and ports of
+    /// the devices, in the manner of `destinations`.
+    #[prost(string, repeated, tag = "16")]
+    pub inbound: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether there is more than `inbound`.
+    #[prost(bool, tag = "17")]
+    pub has_more_inbound: bool,
 }
 impl ::prost::Name for Person {
     const NAME: &'static str = "Person";

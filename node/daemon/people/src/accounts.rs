@@ -11,7 +11,12 @@ use evergate_api::{AdminError, commit, search::Search, walk};
 use evergate_gateway::clock::ClusterClock;
 use evergate_handle::MemberHandle;
 use evergate_ike::record::{AnyPhase, Record};
-use evergate_model::{UnixMillis, portal::Portal, selector::TrafficSelector};
+use evergate_model::{
+    UnixMillis,
+    portal::Portal,
+    rights::{Way, inbound},
+    selector::TrafficSelector,
+};
 use evergate_proto::admin::{
     self, AddUserRequest, ApproveDeviceRequest, Device, EndSignInRequest, EndSignInResponse,
     InviteUserRequest, InviteUserResponse, ListDevicesRequest, Person, PersonTunnel,
@@ -204,7 +209,12 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     let devices = account.devices.iter();
     let devices = devices.filter_map(|login| device(state, login));
     let admissions = Admissions::of(state, principal, state.tunnels_of_person(name), now).current;
-    let destinations = destinations(state, &admissions, now);
+    let [destinations, inbound] =
+        [Way::FromClient, Way::ToClient].map(|way| allowed(state, &admissions, way, now));
+    let texts = |all: &[TrafficSelector]| {
+        let first = all.iter().take(MAX_SHOWN_OF_PERSON);
+        first.map(ToString::to_string).collect()
+    };
     let records = admissions.iter().flat_map(|admission| &admission.tunnels);
     let tunnels = records.filter_map(|record| tunnel(record, clock));
     let invitation = account.invitation.as_ref().filter(|open| open.until > now);
@@ -223,26 +233,32 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         volume_used: state.volume_used(limits.quota, principal, now),
         monthly_volume: limits.quota.and_then(|quota| quota.monthly_volume),
         rate: limits.quota.and_then(|quota| quota.rate),
-        destinations: destinations
-            .iter()
-            .take(MAX_SHOWN_OF_PERSON)
-            .map(ToString::to_string)
-            .collect(),
+        destinations: texts(&destinations),
         has_more_destinations: destinations.len() > MAX_SHOWN_OF_PERSON,
+        inbound: texts(&inbound),
+        has_more_inbound: inbound.len() > MAX_SHOWN_OF_PERSON,
         unchecked: grant.is_some_and(|grant| grant.refresh_token.is_none()),
     })
 }
 
-/// What a user reaches on these connections while nothing restricts the user, by address. None is
-/// part of an earlier one, and there is at most one more than is shown.
-pub(crate) fn destinations(
+/// The other ends of the connections that may be opened in one direction, on these connections and
+/// while nothing restricts the user, by address. None is part of an earlier one, and there is at
+/// most one more than is shown.
+pub(crate) fn allowed(
     state: &State,
     admissions: &[Admission<'_>],
+    way: Way,
     now: UnixMillis,
 ) -> Vec<TrafficSelector> {
     let mut all = Vec::new();
     for admission in admissions {
-        let carried = admission.carried();
+        let mut carried = admission.carried();
+        if way == Way::ToClient {
+            // Their ports are those of the other end, whereas `from` has those of the device.
+            for selector in &mut carried {
+                (selector.start_port, selector.end_port) = (0, u16::MAX);
+            }
+        }
         let who = &admission.attributes;
         if !admission.connection.access_rules {
             all.extend(carried);
@@ -250,8 +266,14 @@ pub(crate) fn destinations(
         }
         let rules = state.policy().access.rules_for(&who.principal, &who.groups);
         let rules = rules.filter(|rule| !rule.has_expired(state.calendar_time(now)));
-        for to in rules.flat_map(|rule| rule.to.iter().flat_map(|to| to.without(&rule.except))) {
-            all.extend(carried.iter().filter_map(|ts| to.intersect(ts)));
+        for rule in rules {
+            let named = match way {
+                Way::FromClient => rule.to.clone(),
+                Way::ToClient => rule.from.iter().flat_map(inbound).collect(),
+            };
+            for part in named.iter().flat_map(|whole| whole.without(&rule.except)) {
+                all.extend(carried.iter().filter_map(|ts| part.intersect(ts)));
+            }
         }
     }
     // A selector comes before those that it contains.

@@ -1,6 +1,7 @@
 //! Parses inner packets for policy matching (RFC 4301 §4.4.1.1).
 
 use crate::{checksum, protocol};
+use evergate_model::rights::{ROUTING_HEADER as ROUTING, SOURCE_ROUTE_OPTIONS};
 use std::net::IpAddr;
 
 /// The fields of a packet that policy matches on.
@@ -84,7 +85,6 @@ const MOBILITY: u8 = 135;
 const UDP_LITE: u8 = 136;
 
 const HOP_BY_HOP: u8 = 0;
-const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const AUTHENTICATION: u8 = 51;
 const DESTINATION_OPTIONS: u8 = 60;
@@ -99,6 +99,39 @@ pub fn parse(packet: &[u8]) -> Result<InnerPacket, PacketError> {
         4 => parse_v4(packet),
         6 => parse_v6(packet),
         version => Err(PacketError::Version(version)),
+    }
+}
+
+/// Whether a [parsed](parse) packet names further hosts on its way: by a source route of IPv4, or by
+/// a routing header of IPv6. Options that cannot be read count as one.
+#[inline]
+pub fn is_source_routed(packet: &[u8], inner: &InnerPacket) -> bool {
+    match inner.selectors.source {
+        IpAddr::V4(_) => {
+            inner.upper_offset > 20 && has_source_route(&packet[20..inner.upper_offset])
+        }
+        IpAddr::V6(_) => {
+            inner.upper_offset > 40
+                && walk_extension_headers(&packet[..inner.total_len], packet[6])
+                    .is_ok_and(|walked| walked.has_routing_header)
+        }
+    }
+}
+
+fn has_source_route(mut options: &[u8]) -> bool {
+    const END: u8 = 0;
+    const PADDING: u8 = 1;
+    loop {
+        let len = match *options {
+            [] | [END, ..] => return false,
+            [PADDING, ..] => 1,
+            [kind, len @ 2..=u8::MAX, ..] if !SOURCE_ROUTE_OPTIONS.contains(&kind) => len,
+            _ => return true,
+        };
+        let Some(rest) = options.get(usize::from(len)..) else {
+            return true;
+        };
+        options = rest;
     }
 }
 
@@ -206,6 +239,7 @@ struct Walked {
     /// At most the length of the packet.
     offset: usize,
     fragment: Fragment,
+    has_routing_header: bool,
 }
 
 /// Walks to the upper-layer header, or to the end of the fragment header of a non-first fragment.
@@ -214,6 +248,7 @@ fn walk_extension_headers(packet: &[u8], first: u8) -> Result<Walked, PacketErro
         protocol: first,
         offset: 40,
         fragment: Fragment::No,
+        has_routing_header: false,
     };
     for _ in 0..=MAX_EXTENSION_HEADERS {
         let len_of = match walked.protocol {
@@ -226,6 +261,7 @@ fn walk_extension_headers(packet: &[u8], first: u8) -> Result<Walked, PacketErro
         let &[next, field] = rest.first_chunk().ok_or(PacketError::Truncated)?;
         let header = rest.get(..len_of(field)).ok_or(PacketError::Truncated)?;
         walked.offset += header.len();
+        walked.has_routing_header |= walked.protocol == ROUTING;
         if walked.protocol == FRAGMENT {
             let field = u16_at(header, 2);
             let len = packet.len() - walked.offset;

@@ -154,10 +154,9 @@ fn text(person: &Person) -> String {
     let used = person.volume_used;
     let allowed = allowed.unwrap_or_default();
     let invitation = person.invited_until_ms.map(moment);
-    let mut destinations = person.destinations.join(", ");
-    if person.has_more_destinations {
-        destinations += " and more";
-    }
+    let list = |items: &[String], has_more: bool| {
+        Some(items.join(", ") + if has_more { " and more" } else { "" })
+    };
     let lines = [
         ("user", Some(person.name.clone())),
         ("groups", Some(person.groups.join(","))),
@@ -165,7 +164,14 @@ fn text(person: &Person) -> String {
         ("invitation", invitation.map(|at| format!("until {at}"))),
         ("sign-in", Some(sign_in(person))),
         ("access", Some(access.to_owned())),
-        ("destinations", Some(destinations)),
+        (
+            "destinations",
+            list(&person.destinations, person.has_more_destinations),
+        ),
+        (
+            "reached from",
+            list(&person.inbound, person.has_more_inbound),
+        ),
         ("volume", Some(format!("{used}{allowed} bytes this month"))),
         ("rate", person.rate.map(|rate| format!("{rate} bit/s"))),
     ];

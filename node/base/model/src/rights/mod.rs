@@ -2,7 +2,8 @@
 //!
 //! The check is stateless, so connections survive a takeover. The end that may open a connection is
 //! matched by the destination port, and the end that answers by the source port. Only TCP shows
-//! which packet opens a connection, so only TCP has a strict direction.
+//! which packet opens a connection, so only TCP has a strict direction. With other protocols, a
+//! client may answer only to ports at which no service listens.
 
 mod policer;
 mod services;
@@ -12,7 +13,7 @@ mod tests;
 pub use policer::Policer;
 pub use services::{Service, Services};
 
-use crate::selector::{ICMP, ICMPV6, MOBILITY, TrafficSelector};
+use crate::selector::{ICMP, ICMPV6, MOBILITY, TrafficSelector, has_port_numbers};
 use smallvec::SmallVec;
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -25,6 +26,15 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 /// The port of DHCP servers. That of clients is the next one.
 pub const DHCP_SERVER_PORT: u16 = 67;
+
+/// The first of the ports from which programs ask. Linux begins here, and other systems at 49152
+/// (RFC 6335 §6).
+pub const FIRST_EPHEMERAL_PORT: u16 = 32_768;
+
+/// The types of IPv4's loose and strict source route (RFC 791 §3.1).
+pub const SOURCE_ROUTE_OPTIONS: [u8; 2] = [131, 137];
+/// The protocol number of IPv6's routing header (RFC 8200 §4.4).
+pub const ROUTING_HEADER: u8 = 43;
 
 /// The bytes of a TCP header that a packet must have. With fewer, the flags could be in another
 /// fragment (RFC 1858 §3).
@@ -52,6 +62,9 @@ pub enum Payload<'a> {
     /// A later fragment, with its offset in bytes if it is one of IPv4. Fragments of IPv6 cannot
     /// overlap (RFC 8200 §4.5).
     Later(Option<usize>),
+    /// Anything behind a source route or a routing header. Such a packet goes on to other hosts
+    /// than its destination address says.
+    SourceRouted,
 }
 
 /// The packets that some rules allow. Arrays are by [`Way`].
@@ -69,8 +82,9 @@ pub struct RuleList {
 
 impl RuleList {
     /// The client may open connections `to` these addresses and ports. The addresses of `from` may
-    /// open connections to the client, at the ports of `from`.
+    /// open connections to the client, at the ports of `from`; see [`inbound`].
     pub fn new(to: &[TrafficSelector], from: &[TrafficSelector]) -> Self {
+        let from = &Vec::from_iter(from.iter().flat_map(inbound));
         let is_icmp = |s: &&TrafficSelector| matches!(s.protocol, ICMP | ICMPV6) && s.has_ports();
         let opening = |own: &[TrafficSelector]| {
             Services::new(own.iter().filter(|selector| !is_icmp(selector)).copied())
@@ -96,6 +110,29 @@ impl RuleList {
             hosts: of(&|list| &list.hosts),
         }
     }
+}
+
+/// What an item of a rule's `from` lets reach a client. Without a protocol, that is TCP and ping:
+/// the answers of any other protocol could not be told from the client's own requests.
+pub fn inbound(from: &TrafficSelector) -> Vec<TrafficSelector> {
+    if from.protocol != 0 {
+        return vec![*from];
+    }
+    let (protocol, request) = match from.start {
+        IpAddr::V4(_) => (ICMP, 8 << 8),
+        IpAddr::V6(_) => (ICMPV6, 128 << 8),
+    };
+    let tcp = TrafficSelector {
+        protocol: TCP,
+        ..*from
+    };
+    let ping = TrafficSelector {
+        protocol,
+        start_port: request,
+        end_port: request | 0xff,
+        ..*from
+    };
+    vec![tcp, ping]
 }
 
 /// The selector of the answers to what a selector allows. Of the messages of a certain type, only
@@ -145,6 +182,7 @@ impl Rights {
         const ACK: u8 = 0x10;
         let header = match payload {
             Payload::Start(header) => header,
+            Payload::SourceRouted => return false,
             Payload::Later(offset) => {
                 // Such a fragment could replace the flags of the first (RFC 1858 §4).
                 let overlaps = protocol == TCP && offset.is_some_and(|at| at < TCP_HEADER_LEN);
@@ -159,7 +197,14 @@ impl Rights {
         }
         let source = u16::from_be_bytes([a, b]);
         let destination = u16::from_be_bytes([c, d]);
-        let opens = protocol == TCP && header[13] & (SYN | ACK) == SYN;
+        let opens = match protocol {
+            TCP => header[13] & (SYN | ACK) == SYN,
+            _ => {
+                let is_for_service =
+                    has_port_numbers(protocol) && destination < FIRST_EPHEMERAL_PORT;
+                way == Way::FromClient && is_for_service
+            }
+        };
         let has = |other: IpAddr| {
             self.lists.iter().any(|list| {
                 list.by_destination_port[way as usize].has(other, protocol, destination)

@@ -11,7 +11,7 @@ use evergate_ike::{
     samples,
     signature::Constraint,
 };
-use evergate_model::{GatewayId, Secret, selector::TrafficSelector};
+use evergate_model::{GatewayId, Secret, rights::Way, selector::TrafficSelector};
 use evergate_state::{Command, Entry, FormatVersion, Outcome};
 
 const NOW: UnixMillis = UnixMillis(0);
@@ -175,10 +175,14 @@ fn assert_says(answer: &str, start: &str, part: &str) {
 const CAROL: (&str, &str) = ("carol", "");
 
 fn destinations(state: &State) -> Vec<String> {
+    allowed(state, Way::FromClient)
+}
+
+fn allowed(state: &State, way: Way) -> Vec<String> {
     let carol = state.principal_of_user("carol");
     let records = state.sas_after(None);
     let admissions = Admissions::of(state, &carol, records.map(|record| &**record), NOW);
-    let all = crate::accounts::destinations(state, &admissions.current, NOW);
+    let all = crate::accounts::allowed(state, &admissions.current, way, NOW);
     all.iter().map(ToString::to_string).collect()
 }
 
@@ -330,4 +334,14 @@ fn destinations_are_listed_by_address_and_once() {
     let many = (0..100).rev().map(|n| format!("10.1.{n}.1/32"));
     let listed = of(vec![rule("many", many)]);
     assert_eq!((listed.len(), listed[64].as_str()), (65, "10.1.64.1/32"));
+}
+
+#[test]
+fn the_hosts_that_may_reach_a_device_are_listed_apart() {
+    let mut support = rule("support", ["10.1.5.0/24"]);
+    support.from = std::mem::take(&mut support.to);
+    let state = state_with(vec![connection("ruled")], vec![support]);
+    assert!(destinations(&state).is_empty());
+    let listed = allowed(&state, Way::ToClient);
+    assert_eq!(listed, ["10.1.5.0/24[icmp/8]", "10.1.5.0/24[tcp]"]);
 }

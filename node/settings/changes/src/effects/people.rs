@@ -7,7 +7,7 @@ use evergate_ike::{
     policy::{AccessRule, AudiencePart, Connection, Policy, Principal, Source, User},
     record::{AnyPhase, Record},
 };
-use evergate_model::{UnixMillis, selector::TrafficSelector};
+use evergate_model::{UnixMillis, rights::inbound, selector::TrafficSelector};
 use evergate_proto::admin::{PolicyEffect, PolicyEffectKind};
 use evergate_state::{Bar, State};
 use evergate_text::counted;
@@ -34,9 +34,13 @@ pub(crate) struct Grant<'a> {
 impl<'a> Grant<'a> {
     /// All that a rule allows.
     pub(crate) fn of(rule: &'a AccessRule) -> impl Iterator<Item = Self> {
-        let to = rule.to.iter().map(|selector| (false, selector));
-        let from = rule.from.iter().map(|selector| (true, selector));
-        to.chain(from).map(|(is_inbound, &selector)| Self {
+        let to = rule.to.iter().map(|selector| (false, *selector));
+        let from = rule
+            .from
+            .iter()
+            .flat_map(inbound)
+            .map(|selector| (true, selector));
+        to.chain(from).map(|(is_inbound, selector)| Self {
             is_inbound,
             selector,
             except: &rule.except,
@@ -89,7 +93,11 @@ fn reach<'a>(
         let rules = policy.access.rules_for(who, groups);
         for rule in rules.filter(|rule| !rule.has_expired(now)) {
             grant(false, &rule.to, &rule.except);
-            grant(true, &rule.from, &rule.except);
+            grant(
+                true,
+                &Vec::from_iter(rule.from.iter().flat_map(inbound)),
+                &rule.except,
+            );
         }
     }
     all

@@ -59,7 +59,7 @@ table! {
         #[range(items(0..=MAX_RULE_DESTINATIONS))]
         to: Vec<Spanned<Destination>>,
         /// The addresses that may open connections to the users' devices, with the protocols and
-        /// the ports of the devices: `"10.5.0.0/24[tcp/3389]"`.
+        /// the ports of the devices: `"10.5.0.0/24[tcp/3389]"`. Without a protocol: TCP and ping.
         #[range(items(0..=MAX_RULE_DESTINATIONS))]
         from: Vec<Spanned<Destination>>,
         /// Networks that `to` and `from` do not include. Another rule may still allow them.

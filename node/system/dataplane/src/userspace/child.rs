@@ -12,7 +12,7 @@ use crate::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_esp::{
     InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag, mtu,
-    packet::{Fragment, InnerPacket},
+    packet::{Fragment, InnerPacket, is_source_routed},
     prefetch, prefetch_prefix,
     transport::TransportAddresses,
     wesp::Carrier,
@@ -231,6 +231,7 @@ impl UserspaceChild {
             Way::ToClient => inner.selectors.source,
         };
         let payload = match inner.fragment {
+            _ if is_source_routed(packet, inner) => Payload::SourceRouted,
             Fragment::Later => Payload::Later(
                 other
                     .is_ipv4()

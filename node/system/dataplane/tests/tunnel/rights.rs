@@ -14,7 +14,7 @@ use evergate_model::{
 use evergate_netns::{Host, PATIENCE, privileged};
 use socket2::{Domain, Socket, Type};
 use std::{
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket},
     process::Command,
     sync::Arc,
     time::Duration,
@@ -44,7 +44,14 @@ fn rights(rate: Option<u64>) -> Arc<Rights> {
         "fd01::11[udp/53]",
     ];
     let wide = selectors(&["10.1.128.0/17"])[0].without(&["10.1.200.0/24".parse().unwrap()]);
-    let help_desk = selectors(&["10.1.5.0/24[tcp/3389]", "fd01::5[tcp/22]"]);
+    let help_desk = selectors(&[
+        "10.1.5.0/24[tcp/3389]",
+        "fd01::5[tcp/22]",
+        "10.1.6.1",
+        "fd01::6",
+        "10.1.7.1[udp/5060]",
+        "fd01::7[udp/5060]",
+    ]);
     let single = |n| RuleList::new(&selectors(&[&format!("10.1.9.{n}")]), &[]);
     let first = [
         RuleList::new(&selectors(&to), &[]),
@@ -68,6 +75,8 @@ struct Content {
     bytes: Vec<u8>,
     /// The offset in bytes, and whether more fragments follow.
     fragment: Option<(u16, bool)>,
+    /// The options of IPv4.
+    options: Vec<u8>,
 }
 
 fn content(protocol: u8, (source, destination): (u16, u16), len: usize) -> Content {
@@ -77,6 +86,7 @@ fn content(protocol: u8, (source, destination): (u16, u16), len: usize) -> Conte
         protocol,
         bytes,
         fragment: None,
+        options: Vec::new(),
     }
 }
 
@@ -114,6 +124,21 @@ impl Content {
         self
     }
 
+    /// Puts a routing header of this type in front, which names a host that no rule does.
+    fn behind_route(mut self, kind: u8) -> Self {
+        let next = "fd01::3".parse::<Ipv6Addr>().unwrap().octets();
+        let header = [self.protocol, 2, kind, 1, 0, 0, 0, 0];
+        self.bytes.splice(..0, header.into_iter().chain(next));
+        self.protocol = 43;
+        self
+    }
+
+    /// Gives the header of IPv4 an option of this type, with a list of one such host.
+    fn with_option(mut self, kind: u8) -> Self {
+        self.options = vec![1, kind, 7, 4, 10, 1, 1, 3];
+        self
+    }
+
     fn packet(mut self, source: IpAddr, destination: IpAddr, hop_limit: u8) -> Vec<u8> {
         let (offset, has_more) = self.fragment.unwrap_or_default();
         let len =
@@ -121,7 +146,9 @@ impl Content {
         match (source, destination) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 let fragment = ((offset / 8) | u16::from(has_more) << 13).to_be_bytes();
-                let head = [[0x45, 0], len(&self.bytes, 20), [0, hop_limit], fragment];
+                let first = 0x45 + u8::try_from(self.options.len() / 4).unwrap();
+                self.bytes.splice(..0, self.options);
+                let head = [[first, 0], len(&self.bytes, 20), [0, hop_limit], fragment];
                 let rest = [
                     [hop_limit, self.protocol, 0, 0],
                     source.octets(),
@@ -236,6 +263,62 @@ fn cases() -> Vec<(Way, &'static str, Content, bool)> {
             (FromClient, desk, tcp(port, 9, SYN | ACK), true),
             (FromClient, desk, tcp(port, 9, SYN), false),
             (FromClient, desk, tcp(9, port, SYN), false),
+        ]);
+    }
+    all.extend(source_routes());
+    all.extend(answers_of_a_device());
+    all
+}
+
+fn source_routes() -> Vec<(Way, &'static str, Content, bool)> {
+    const RECORD_ROUTE: u8 = 7;
+    let [query, answer] = [udp(9, 53), udp(53, 9)];
+    let routed = |kind| query.clone().behind_route(kind);
+    let mut all = vec![
+        (FromClient, "fd01::11", routed(4).behind_options(), false),
+        (FromClient, "fd01::11", routed(4).first(40), false),
+        (ToClient, "fd01::11", answer.clone().behind_route(4), false),
+    ];
+    all.extend([0, 2, 3, 4].map(|kind| (FromClient, "fd01::11", routed(kind), false)));
+    for kind in [RECORD_ROUTE, 131, 137] {
+        all.extend([
+            (
+                FromClient,
+                "10.1.1.1",
+                query.clone().with_option(kind),
+                kind == RECORD_ROUTE,
+            ),
+            (
+                ToClient,
+                "10.1.1.1",
+                answer.clone().with_option(kind),
+                kind == RECORD_ROUTE,
+            ),
+        ]);
+    }
+    all
+}
+
+/// A host that may reach a device opens none of its own services by that.
+fn answers_of_a_device() -> Vec<(Way, &'static str, Content, bool)> {
+    let mut all = Vec::new();
+    for (desk, phone, (protocol, request, reply)) in [
+        ("10.1.6.1", "10.1.7.1", (1, 8, 0)),
+        ("fd01::6", "fd01::7", (58, 128, 129)),
+    ] {
+        all.extend([
+            (ToClient, desk, tcp(9, 22, SYN), true),
+            (FromClient, desk, tcp(22, 9, SYN | ACK), true),
+            (ToClient, desk, icmp(protocol, request), true),
+            (FromClient, desk, icmp(protocol, reply), true),
+            (FromClient, desk, icmp(protocol, request), false),
+            (FromClient, desk, udp(50_000, 161), false),
+            (FromClient, desk, udp(50_000, 51_820), false),
+            (FromClient, desk, content(47, (0, 0), 8), false),
+            (ToClient, phone, udp(32_768, 5060), true),
+            (FromClient, phone, udp(5060, 32_768), true),
+            (FromClient, phone, udp(5060, 32_767), false),
+            (FromClient, phone, udp(5061, 32_768), false),
         ]);
     }
     all

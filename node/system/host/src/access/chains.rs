@@ -11,7 +11,13 @@
 use crate::nftables::{
     ADDRESS_OFFSETS, Base, Expression as E, FAMILIES, NftFamily::Inet, Transaction, within,
 };
-use evergate_model::rights::{DHCP_SERVER_PORT, ICMP_ERRORS, PORTS_LEN, TCP, TCP_HEADER_LEN, UDP};
+use evergate_model::{
+    rights::{
+        DHCP_SERVER_PORT, FIRST_EPHEMERAL_PORT, ICMP_ERRORS, PORTS_LEN, ROUTING_HEADER,
+        SOURCE_ROUTE_OPTIONS, TCP, TCP_HEADER_LEN, UDP,
+    },
+    selector::has_port_numbers,
+};
 
 /// The names of sets, for IPv4 and IPv6: the addresses whose packets are checked, and the other
 /// ends of all lists, for later fragments.
@@ -101,6 +107,10 @@ fn check(way: usize, i: usize) -> Vec<Rule> {
     let later = E::LaterFragment(FAMILIES[i].1);
     let tcp = E::L4Proto(TCP);
     let overlap = (i == 0).then(|| deny(&[later, tcp, E::EarlyFragment]));
+    let source_routes = match i {
+        0 => SOURCE_ROUTE_OPTIONS.map(E::HasOption).to_vec(),
+        _ => vec![E::HasHeader(ROUTING_HEADER)],
+    };
     let rules = [
         vec![later, E::Jump(LATER[way][i])],
         deny(&[later]),
@@ -109,7 +119,8 @@ fn check(way: usize, i: usize) -> Vec<Rule> {
         vec![E::Reaches(PORTS_LEN), E::Jump(WHOLE[way][i])],
         deny(&[]),
     ];
-    overlap.into_iter().chain(rules).collect()
+    let routed = source_routes.into_iter().map(|route| deny(&[route]));
+    routed.chain(overlap).chain(rules).collect()
 }
 
 /// The rules for a packet that has its transport header.
@@ -119,7 +130,11 @@ fn whole(way: usize, i: usize) -> Vec<Rule> {
     let tcp = E::L4Proto(TCP);
     let mut rules = vec![vec![tcp, E::Syn, opening], deny(&[tcp, E::Syn])];
     if way == 0 {
-        rules.extend([vec![opening], vec![answering]]);
+        rules.push(vec![opening]);
+        let to_service = E::DestinationPortBelow(FIRST_EPHEMERAL_PORT);
+        let stateless = (0..=u8::MAX).filter(|&other| has_port_numbers(other) && other != TCP);
+        rules.extend(stateless.map(|protocol| deny(&[E::L4Proto(protocol), to_service])));
+        rules.push(vec![answering]);
         return rules;
     }
     // Most packets to a client are answers.
