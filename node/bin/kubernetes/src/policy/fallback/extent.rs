@@ -2,7 +2,7 @@
 
 use evergate_ike::identity::IdPattern;
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
-use toml::Value;
+use toml::{Table, Value};
 
 /// The type of a list's items.
 #[derive(Clone, Copy)]
@@ -11,8 +11,22 @@ pub(super) enum Kind {
     Packets,
     /// Identities, or patterns of them.
     Peers,
+    /// One of those, which is written without brackets.
+    Peer,
     /// Names of users, groups, pools and the like.
     Names,
+}
+
+impl Kind {
+    /// The value that has these items, if they are understood.
+    pub(super) fn value(self, items: &[&str]) -> Option<Value> {
+        Item::list(self, items)?;
+        match (self, items) {
+            (Self::Peer, [one]) => Some((*one).into()),
+            (Self::Peer, _) => None,
+            _ => Some(items.to_vec().into()),
+        }
+    }
 }
 
 /// A text, or the texts of a list; `None` for any other value.
@@ -21,6 +35,11 @@ pub(super) fn texts(value: &Value) -> Option<Vec<&str>> {
         Value::Array(items) => items.iter().map(Value::as_str).collect(),
         one => Some(vec![one.as_str()?]),
     }
+}
+
+/// The items of a valid list, which may be absent.
+pub(super) fn list<'t>(table: &'t Table, key: &str) -> Vec<&'t str> {
+    table.get(key).and_then(texts).unwrap_or_default()
 }
 
 /// The selectors that a text stands for; `None` if they depend on the peer or on DNS.
@@ -53,7 +72,7 @@ impl Item {
         for &text in texts {
             let extents = match kind {
                 Kind::Packets => selectors(text)?.into_iter().map(Extent::Packets).collect(),
-                Kind::Peers => vec![Extent::Peers(text.parse().ok()?)],
+                Kind::Peers | Kind::Peer => vec![Extent::Peers(text.parse().ok()?)],
                 Kind::Names => vec![Extent::Name(text.to_lowercase())],
             };
             all.extend(extents.into_iter().map(|extent| Self {

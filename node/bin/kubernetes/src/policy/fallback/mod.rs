@@ -7,6 +7,8 @@
 mod credentials;
 mod extent;
 mod narrowing;
+mod networks;
+mod subject;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +22,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     iter::successors,
 };
+use subject::subject;
 use toml::{Table, Value};
 
 /// How much of the new version an entry takes. The next stage follows if the result is invalid.
@@ -99,9 +102,9 @@ impl Fallback {
         let mut moved = Vec::new();
         for entry in &new {
             let before = known.get(&entry.key()).copied();
-            moved.extend(narrowing::gained_networks(before, entry));
+            moved.extend(networks::gained_networks(before, entry));
             if before.is_none()
-                && let Some(subject) = narrowing::subject(entry)
+                && let Some(subject) = subject(entry)
             {
                 added.insert((entry.table, subject), entry.key().1);
             }
@@ -136,9 +139,7 @@ impl Fallback {
     /// The new version of an entry, perhaps under another name.
     fn successor(&self, former: &Entry) -> Option<&Entry> {
         self.new.get(&former.key()).or_else(|| {
-            let name = self
-                .added
-                .get(&(former.table, narrowing::subject(former)?))?;
+            let name = self.added.get(&(former.table, subject(former)?))?;
             self.new.get(&(former.table, name.clone()))
         })
     }
@@ -152,7 +153,7 @@ impl Fallback {
     ) -> Option<Entry> {
         if new.is_none() && self.is_complete && former.grants_access() {
             // Without its connection, a network that has moved would leave in the clear.
-            let has_moved = narrowing::has_any_network(former, &self.moved);
+            let has_moved = networks::has_any_network(former, &self.moved);
             return has_moved.then(|| former.disabled());
         }
         let terms = Terms {

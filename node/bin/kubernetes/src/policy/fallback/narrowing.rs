@@ -2,11 +2,11 @@
 //! A new value that cannot be understood changes nothing.
 
 use super::{
-    extent::{Kind, compare, selectors, texts},
+    extent::{Kind, compare, list, selectors, texts},
+    networks::{is_pass, meets, remote_networks},
     rounds, rounds_mut,
 };
 use crate::policy::fragment::Entry;
-use evergate_ike::identity::IdPattern;
 use evergate_model::selector::{TrafficSelector, covers};
 use evergate_text::parse_moment;
 use toml::{Table, Value};
@@ -18,8 +18,8 @@ pub(super) enum Rule {
     List(Kind, Absent),
     /// The identities of a pre-shared key. Fewer than two leave an end open.
     KeyOwners,
-    /// Lists of which one must admit a person, unless this flag admits all. Without a flag, all are
-    /// admitted while the lists are empty.
+    /// Lists of which one must admit a person, unless the rule's key is a flag that admits all. If
+    /// the rule has no key, all are admitted while the lists are empty.
     Audience(&'static [(&'static str, Kind)]),
     /// A list of networks that are left out.
     Exceptions,
@@ -47,8 +47,8 @@ pub(super) enum Absent {
 pub(super) type Rules = &'static [(&'static str, Rule)];
 
 pub(super) const OF_ROUND: Rules = &[
-    ("id", Rule::List(Kind::Peers, Absent::AdmitsAll)),
-    ("eap_id", Rule::List(Kind::Peers, Absent::AdmitsAll)),
+    ("id", Rule::List(Kind::Peer, Absent::AdmitsAll)),
+    ("eap_id", Rule::List(Kind::Peer, Absent::AdmitsAll)),
     ("groups", Rule::List(Kind::Names, Absent::AdmitsAll)),
     ("revocation", Rule::Ranks(&["relaxed", "ifuri", "strict"])),
 ];
@@ -124,11 +124,6 @@ pub(super) fn narrow(entry: &mut Entry, new: &Entry, terms: Terms<'_>) -> bool {
     admits && (entry.table != "access" || leads_somewhere)
 }
 
-/// The items of a valid list, which may be absent.
-fn list<'t>(table: &'t Table, key: &str) -> Vec<&'t str> {
-    table.get(key).and_then(texts).unwrap_or_default()
-}
-
 impl Terms<'_> {
     /// Returns whether the table still admits anybody.
     fn apply(self, rules: Rules, former: &mut Table, new: &Table) -> bool {
@@ -174,17 +169,17 @@ impl Terms<'_> {
             return true;
         };
         if before.is_empty() {
-            if absent == Absent::AdmitsAll {
-                former.insert(key.to_owned(), new[key].clone());
-            }
+            let first = kind.value(&after).filter(|_| absent == Absent::AdmitsAll);
+            former.extend(first.map(|value| (key.to_owned(), value)));
             return true;
         }
         let Some(common) = self.common(kind, &before, &after) else {
             return true;
         };
         let admits = !common.is_empty() || absent == Absent::AdmitsNothing;
-        let value = match (&former[key], &common[..]) {
-            (Value::String(_), [one]) => one.clone().into(),
+        let value = match (kind, &common[..]) {
+            (Kind::Peer, [one]) => one.clone().into(),
+            (Kind::Peer, _) => return admits,
             _ => common.into(),
         };
         former.insert(key.to_owned(), value);
@@ -324,82 +319,4 @@ impl Terms<'_> {
         }
         carries
     }
-}
-
-fn is_pass(child: &Table) -> bool {
-    child.get("mode").and_then(Value::as_str) == Some("pass")
-}
-
-fn networks(table: &Table, key: &str) -> Vec<TrafficSelector> {
-    list(table, key)
-        .into_iter()
-        .filter_map(selectors)
-        .flatten()
-        .collect()
-}
-
-/// The networks that a child protects. A route-based one leaves that to its interface.
-fn remote_networks(child: &Table) -> Vec<TrafficSelector> {
-    match is_pass(child) || child.contains_key("interface") {
-        true => Vec::new(),
-        false => networks(child, "remote_ts"),
-    }
-}
-
-fn meets(these: &[TrafficSelector], those: &[TrafficSelector]) -> bool {
-    (these.iter()).any(|one| those.iter().any(|other| one.intersect(other).is_some()))
-}
-
-/// The networks that an entry protects, by the names of its children.
-fn protected(entry: &Entry) -> Vec<(&str, Vec<TrafficSelector>)> {
-    let children = entry.value.get("children").and_then(Value::as_table);
-    match (entry.table, entry.value.as_table()) {
-        ("interfaces", Some(interface)) => vec![("", networks(interface, "routes"))],
-        ("connections", _) => (children.into_iter().flatten())
-            .filter_map(|(name, child)| Some((&name[..], remote_networks(child.as_table()?))))
-            .collect(),
-        _ => Vec::new(),
-    }
-}
-
-/// The networks that the children of a `new` entry protect, and those of the same names did not.
-pub(super) fn gained_networks(former: Option<&Entry>, new: &Entry) -> Vec<TrafficSelector> {
-    let before = former.map(protected).unwrap_or_default();
-    let mut all = Vec::new();
-    for (name, networks) in protected(new) {
-        let had = before.iter().find(|(own, _)| *own == name);
-        let had = had.map_or(&[][..], |(_, networks)| networks);
-        all.extend(networks.into_iter().filter(|net| !covers(had, &[*net])));
-    }
-    all
-}
-
-/// Whether an entry protects any of these networks.
-pub(super) fn has_any_network(entry: &Entry, these: &[TrafficSelector]) -> bool {
-    protected(entry).iter().any(|(_, own)| meets(own, these))
-}
-
-/// What an entry is for, by which it is known under a new name. The texts are in one spelling.
-pub(super) fn subject(entry: &Entry) -> Option<Vec<String>> {
-    let at = |key: &str| entry.secret_keys.get(key).or(entry.value.get(key));
-    let values = match entry.table {
-        "connections" => {
-            let first = rounds(at("remote")).into_iter().next();
-            vec![first.and_then(|round| round.get("id")), at("remote_addrs")]
-        }
-        "secrets" | "ppks" => vec![at("ids")],
-        "authorities" => vec![at("cacert")],
-        "oidc" => vec![at("issuer")],
-        "access" => vec![at("to"), at("from")],
-        _ => return None,
-    };
-    let spelt = |text: &str| match (selectors(text), text.parse::<IdPattern>()) {
-        (Some(all), _) => format!("{all:?}"),
-        (_, Ok(id)) => id.to_string().to_lowercase(),
-        _ => text.to_owned(),
-    };
-    let items = values.into_iter().flatten().filter_map(texts).flatten();
-    let mut all = Vec::from_iter(items.filter(|text| *text != "%any").map(spelt));
-    all.sort();
-    Some(all)
 }

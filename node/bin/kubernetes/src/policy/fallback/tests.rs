@@ -246,6 +246,15 @@ fn what_cannot_be_understood_changes_nothing() {
             [Some(former); 2],
         );
     }
+    for wrong in ["remote_addrs = ['192.0.2.256']", "remote.id = ['a', 'b']"] {
+        let strict = "strict_eku = true";
+        check(
+            "connections",
+            "",
+            &format!("{wrong}\n{strict}"),
+            [Some(strict); 2],
+        );
+    }
     let user = "password = 'a'\ngroups = ['a']";
     check(
         "users",
