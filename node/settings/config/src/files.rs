@@ -171,7 +171,10 @@ pub(crate) fn find(bytes: &[u8], part: impl AsRef<[u8]>) -> Option<usize> {
 }
 
 /// The certificates in a file, in DER; at least one.
-fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+///
+/// # Errors
+/// A description of what the file has instead.
+pub fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let bytes = without_bom(bytes);
     let all = if is_pkcs12(bytes) {
         let bundle = read_bundle("", bytes, None).map_err(|_| {

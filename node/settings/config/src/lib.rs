@@ -56,7 +56,7 @@ mod values;
 
 pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
-pub use files::NamedFiles;
+pub use files::{NamedFiles, certificates_in};
 pub use policy_tables::{
     PolicyTable, PresentTables, UnknownTable, export_connection, keep_entries,
 };

@@ -155,6 +155,11 @@ impl Document {
             Err(problems) => problems,
         };
         errors.retain(|problem| problem.severity == Severity::Error);
+        // The objects name their files without this directory.
+        let prefix = format!("{}/", directory.display());
+        for error in &mut errors {
+            error.message = error.message.replace(&prefix, "");
+        }
         let blames = errors.iter();
         let mut blames =
             Vec::from_iter(blames.filter_map(|e| Some(self.place(e.line)?.blame(&e.message))));

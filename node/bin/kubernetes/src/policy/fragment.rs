@@ -132,8 +132,13 @@ impl Entry {
         groups.filter(|_| self.table == "users").map(str::to_owned)
     }
 
+    /// Whether the entry is disabled, or is plainly meant to be.
     pub(super) fn is_disabled(&self) -> bool {
-        self.value.get("disabled") == Some(&Value::Boolean(true))
+        match self.value.get("disabled") {
+            Some(Value::Boolean(is_so)) => *is_so,
+            Some(Value::String(word)) => ["true", "yes"].contains(&&word.to_lowercase()[..]),
+            _ => false,
+        }
     }
 
     pub(super) fn can_be_disabled(&self) -> bool {
@@ -173,7 +178,9 @@ pub(super) struct Fragment {
     pub(super) accepted_groups: Vec<String>,
     /// Whether the fragment is the version of a resource that was accepted last.
     pub(super) is_accepted: bool,
-    /// The first reason why the fragment must not be part of a document. It still tells what the
+    /// What a ConfigMap has beside the tables of the policy.
+    pub(super) unknown: Table,
+    /// A reason why the fragment must not be part of a document. It still tells what the
     /// object takes away.
     pub(super) fault: Option<FragmentError>,
 }
@@ -185,9 +192,13 @@ impl Fragment {
         let mut fragment = Self::default();
         for (table, entries) in document {
             let known = tables().find(|known| *known == table);
-            let (Some(table), Value::Table(entries)) = (known, entries) else {
-                fragment.fault = Some(FragmentError::UnknownTable(table));
-                continue;
+            let (table, entries) = match (known, entries) {
+                (Some(table), Value::Table(entries)) => (table, entries),
+                (_, other) => {
+                    fragment.unknown.insert(table.clone(), other);
+                    fragment.fault = Some(FragmentError::UnknownTable(table));
+                    continue;
+                }
             };
             for (name, value) in entries {
                 fragment.add(table, name, value);

@@ -6,7 +6,7 @@
 use super::{
     document::Document,
     fragment::{Entry, Fragment, SecretFile},
-    merge::Offer,
+    offer::{Offer, Unreadable},
 };
 use crate::member::{LocalMember, within};
 use evergate_config::{PolicyTable, parse_local, parse_table};
@@ -71,7 +71,7 @@ impl InForce {
         self.entries.iter().any(|(_, object)| !object.is_empty())
     }
 
-    /// The keys of Secrets that the credentials of ConfigMaps have come from.
+    /// The keys of Secrets that the credentials in force have come from.
     pub(super) fn followed_files(&self) -> impl Iterator<Item = SecretFile> {
         let values = self
             .entries
@@ -92,6 +92,12 @@ impl InForce {
         let objects = offers.iter().map(|offer| &offer.object);
         let sources = HashMap::<&String, usize>::from_iter(objects.zip(0..));
         let is_adopted = self.is_adopted();
+        let texts = offers.iter().enumerate();
+        let unreadable = Vec::from_iter(texts.filter_map(|(at, o)| Some((at, o.unreadable()?))));
+        let seeming = |has_entry: &dyn Fn(&Unreadable<'_>) -> bool| {
+            let found = unreadable.iter().find(|(_, text)| has_entry(text));
+            found.map(|(source, _)| *source)
+        };
         let mut all = Vec::from_iter(offers.iter().map(|_| Vec::new()));
         for (entry, object) in &self.entries {
             if is_adopted && object.is_empty() {
@@ -101,8 +107,14 @@ impl InForce {
             let defining = defining.get(&entry.key()).map_or(&[][..], Vec::as_slice);
             let keeper = match defining.first() {
                 Some(&first) => owner.filter(|own| defining.contains(own)).or(Some(first)),
-                None if is_adopted => owner,
-                None => offers.iter().position(|offer| offer.may_define(entry)),
+                None if !is_adopted => seeming(&|text| text.mentions(entry)),
+                // The entry may have moved in the edit that has made its new source unreadable.
+                None if object.starts_with("ConfigMap") => {
+                    let is_unsure = |own: &usize| unreadable.iter().any(|(at, _)| at == own);
+                    let heir = || seeming(&|text| text.defines(entry));
+                    owner.filter(is_unsure).or_else(heir).or(owner)
+                }
+                None => owner,
             };
             if let Some(source) = keeper {
                 all[source].push(entry.clone());

@@ -1,54 +1,31 @@
 //! Merges fragments into the best valid policy document.
 //!
 //! One faulty object must not hold up the others, and a faulty edit must not take a connection
-//! away. A source therefore offers versions, newest first, and gets the first that is valid. After
-//! its last one, a ConfigMap [falls back](super::fallback) to what it has in force.
+//! away. A source therefore offers versions, newest first, and gets the first that is valid. But
+//! what it has in force comes before its earlier versions, and it [falls back](super::fallback) to
+//! that. If even that is invalid, the cause is in another source.
 
 use super::{
     document::{Blame, Document},
     fallback::{self, Fallback},
+    files::WrittenFiles,
     fragment::{Entry, Fragment, FragmentError, SecretFile},
     in_force::InForce,
+    offer::Offer,
     setbacks::{Choice, Conflict, Setbacks},
     users::spare_sites,
 };
 use evergate_config::{PolicyTable, TEMPLATES};
 use evergate_ike::policy::Policy;
 use evergate_proto::admin::{ManagedEntry, NamedFile};
-use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap, net::IpAddr, path::Path};
+use std::{
+    borrow::Cow,
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    path::Path,
+};
 use toml::Table;
-
-/// The candidate contribution of one source.
-#[derive(Default)]
-pub(super) struct Offer {
-    /// The name by which the member knows the source: `VpnConnection branch`.
-    pub(super) object: String,
-    /// The source's versions, newest first.
-    pub(super) versions: Vec<Result<Fragment, FragmentError>>,
-    /// Whether the source's entries may cut off the peers of others, or have a hook that cannot run.
-    pub(super) is_forced: bool,
-    /// The text of a ConfigMap, in lower case. It has no status that could hold an earlier version.
-    pub(super) text: Option<String>,
-}
-
-impl Offer {
-    /// The newest version, if it can be read.
-    fn newest(&self) -> Option<&Fragment> {
-        self.versions.first()?.as_ref().ok()
-    }
-
-    /// Whether it is unknown which entries the source is meant to define.
-    fn is_unreadable(&self) -> bool {
-        let newest = self.newest();
-        newest.is_none_or(|own| matches!(own.fault, Some(FragmentError::UnknownTable(_))))
-    }
-
-    /// Whether the source is unreadable, and has the name of an entry in its text.
-    pub(super) fn may_define(&self, entry: &Entry) -> bool {
-        let text = self.text.as_ref().filter(|_| self.is_unreadable());
-        text.is_some_and(|text| text.contains(&entry.name.to_lowercase()))
-    }
-}
 
 /// The environment that a document is validated against.
 pub(super) struct ValidationContext<'a> {
@@ -68,6 +45,10 @@ pub(super) struct Rejection {
     pub(super) fell_back: bool,
     /// Whether the version in force is that of a disabled user.
     pub(super) disables: bool,
+    /// Whether the source is a ConfigMap that is not TOML.
+    pub(super) is_unreadable: bool,
+    /// The entries that stay although they are missing from the newest version.
+    pub(super) spared: Vec<String>,
 }
 
 /// A valid policy.
@@ -85,6 +66,7 @@ pub(super) struct Merged {
 pub(super) struct Inputs<'a> {
     pub(super) offers: &'a [&'a Offer],
     context: ValidationContext<'a>,
+    files: WrittenFiles<'a>,
     /// The entries in force, by the index of the source.
     former: Vec<Vec<Entry>>,
     /// By the index of the source. Most sources never need theirs.
@@ -107,6 +89,7 @@ impl<'a> Inputs<'a> {
             .map(|entry| (entry.name.clone(), entry.value.clone()));
         Self {
             offers,
+            files: WrittenFiles::new(context.directory, context.missing),
             context,
             former: in_force.of_sources(offers),
             fallbacks: offers.iter().map(|_| OnceCell::new()).collect(),
@@ -124,13 +107,37 @@ impl<'a> Inputs<'a> {
     pub(super) fn merge(&self, setbacks: &Setbacks) -> Result<Merged, Conflict> {
         let mut setbacks = setbacks.clone();
         loop {
-            let offers = self.offers.iter().enumerate();
-            let choices = Vec::from_iter(offers.map(|(at, offer)| setbacks.choice(at, offer)));
+            let sources = 0..self.offers.len();
+            let choices = Vec::from_iter(sources.map(|source| self.choice(source, &setbacks)));
             match self.attempt(&choices, &setbacks) {
                 Ok(merged) => return Ok(merged),
                 Err(blames) => setbacks.give_up(&choices, blames, "the policy is invalid")?,
             }
         }
+    }
+
+    fn choice(&self, source: usize, setbacks: &Setbacks) -> Choice {
+        let offer = self.offers[source];
+        // The entries of a resource stay or go together.
+        let is_left_out = offer.text.is_none() && setbacks.has_dropped(source);
+        match setbacks.version(source, offer.versions.len()) {
+            _ if setbacks.pinned.contains_key(&source) && is_left_out => Choice::Nothing,
+            _ if setbacks.pinned.contains_key(&source) => Choice::Pinned,
+            Some(0) => Choice::Version(0),
+            _ if self.can_fall_back(source) && !is_left_out => Choice::Fallback,
+            version => version.map_or(Choice::Nothing, Choice::Version),
+        }
+    }
+
+    /// Whether a source may keep what it has in force. A resource may not if its Secret is deleted,
+    /// or if only one of its versions can tell what it takes away.
+    pub(super) fn can_fall_back(&self, source: usize) -> bool {
+        let offer = self.offers[source];
+        let has_secrets = |own: &Fragment| self.lacking_secrets(source, own).is_empty();
+        offer.text.is_some()
+            || (!self.former[source].is_empty()
+                && offer.newest().is_some_and(|new| !new.disables())
+                && offer.accepted().or(offer.newest()).is_some_and(has_secrets))
     }
 
     /// The fragment of a source; the error is that of a version which cannot be part of a document.
@@ -153,17 +160,21 @@ impl<'a> Inputs<'a> {
             Choice::Fallback | Choice::Pinned => {
                 let fallback = self.fallbacks[source].get_or_init(|| match offer.text {
                     Some(_) => Fallback::of_config_map(former, offer.newest(), &self.templates),
-                    None => Fallback::of_resource(former, offer.newest()),
+                    None => Fallback::of_resource(former, offer.accepted(), offer.newest()),
                 });
-                let is_usable = |path: &str| {
-                    SecretFile::parse(path).is_some_and(|f| !self.context.missing.contains_key(&f))
-                };
-                fallback.entries(|old, new| setbacks.standing(source, old, new), &is_usable)
+                fallback.entries(|old, new| setbacks.standing(source, old, new), &self.files)
             }
             Choice::Nothing => Vec::new(),
         };
         entries.retain(|entry| !setbacks.is_dropped(source, entry));
+        let is_user = offer.newest().is_some_and(|new| new.user.is_some());
+        let user = entries
+            .iter()
+            .find(|entry| is_user && entry.table == "users");
         Ok(Cow::Owned(Fragment {
+            user: user.and_then(|entry| entry.name.parse().ok()),
+            // A ConfigMap keeps its place, or both sides of an overlap would be blamed in turn.
+            is_accepted: offer.text.is_none(),
             entries,
             // These have passed before. A group may have lost its last connection since.
             accepted_groups: former.iter().flat_map(Entry::groups_of_user).collect(),
@@ -239,15 +250,8 @@ impl<'a> Inputs<'a> {
                 });
         };
         for &(source, fragment) in fragments {
-            if self.offers[source].text.is_some() {
-                for entry in fallback::resolved(&fragment.entries, &self.templates) {
-                    list(source, &entry, fallback::secret_keys(&entry));
-                }
-            } else {
-                // A resource has the version that was accepted last in its status.
-                for entry in &fragment.entries {
-                    list(source, entry, Table::new());
-                }
+            for entry in fallback::resolved(&fragment.entries, &self.templates) {
+                list(source, &entry, fallback::secret_keys(&entry, &self.files));
             }
         }
         for (source, offer) in self.offers.iter().enumerate() {
@@ -266,10 +270,15 @@ impl<'a> Inputs<'a> {
         setbacks: &Setbacks,
     ) -> BTreeMap<usize, Rejection> {
         let rejection = |&(source, fragment): &(usize, &Fragment)| {
+            let offer = self.offers[source];
             let rejection = Rejection {
                 reason: setbacks.reason(source)?.clone(),
                 fell_back: choices[source] != Choice::Nothing && !fragment.entries.is_empty(),
                 disables: fragment.disables(),
+                is_unreadable: offer.text.is_some() && offer.newest().is_none(),
+                spared: offer
+                    .newest()
+                    .map_or_else(Vec::new, |new| spared(fragment, new)),
             };
             Some((source, rejection))
         };
@@ -303,4 +312,13 @@ impl<'a> Inputs<'a> {
         }
         blames
     }
+}
+
+/// The entries of a fragment that admit somebody, and that the `newest` version lacks.
+fn spared(fragment: &Fragment, newest: &Fragment) -> Vec<String> {
+    let present = BTreeSet::from_iter(newest.entries.iter().map(Entry::key));
+    (fragment.entries.iter())
+        .filter(|e| e.grants_access() && !e.is_disabled() && !present.contains(&e.key()))
+        .map(|entry| format!("{}.{}", entry.table, entry.name))
+        .collect()
 }

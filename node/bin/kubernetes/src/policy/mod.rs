@@ -7,9 +7,11 @@
 
 mod document;
 mod fallback;
+mod files;
 mod fragment;
 mod in_force;
 mod merge;
+mod offer;
 mod secrets;
 mod setbacks;
 mod settle;

@@ -4,7 +4,6 @@ use super::{
     document::Blame,
     fallback::{Stage, Standing},
     fragment::Entry,
-    merge::Offer,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +51,7 @@ pub(super) struct Setbacks {
 pub(super) struct Conflict {
     pub(super) reason: String,
     /// The entries in force that are blamed, if any.
-    blames: Vec<Blame>,
+    pub(super) blames: Vec<Blame>,
     /// By the index of the source.
     pub(super) choices: Vec<Choice>,
 }
@@ -109,14 +108,14 @@ impl Setbacks {
         self.dropped.contains(&key_of(source, entry))
     }
 
-    pub(super) fn choice(&self, source: usize, offer: &Offer) -> Choice {
-        let mut versions = 0..offer.versions.len();
-        match versions.find(|version| !self.versions.contains_key(&(source, *version))) {
-            _ if self.pinned.contains_key(&source) => Choice::Pinned,
-            Some(version) => Choice::Version(version),
-            None if offer.text.is_some() => Choice::Fallback,
-            None => Choice::Nothing,
-        }
+    pub(super) fn has_dropped(&self, source: usize) -> bool {
+        let next = self.dropped.range((source, "", String::new())..).next();
+        next.is_some_and(|(own, ..)| *own == source)
+    }
+
+    /// The first of so many versions of a source that has not been given up.
+    pub(super) fn version(&self, source: usize, count: usize) -> Option<usize> {
+        (0..count).find(|version| !self.versions.contains_key(&(source, *version)))
     }
 
     /// The standing of a `former` entry of a source, which may have a `new` version.

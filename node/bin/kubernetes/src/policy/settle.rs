@@ -51,15 +51,20 @@ pub(super) async fn settle(inputs: &Inputs<'_>, member: &impl Applier) -> anyhow
             }
         }
         let offer = inputs.offers.get(good).context("there is no object")?;
+        let victim = conflict.blames.first().filter(|blame| blame.source != good);
+        let reason = match victim.map(|blame| &inputs.offers[blame.source].object) {
+            Some(object) => format!("this would make {object} invalid: {}", conflict.reason),
+            None => conflict.reason.clone(),
+        };
         match conflict.choices[good] {
             // What the source takes away must not wait, so it gets its fallback first.
-            Choice::Version(at) if offer.text.is_some() || at + 1 < offer.versions.len() => {
-                setbacks.refuse(at, &Blame::whole(good, conflict.reason));
+            Choice::Version(at) if inputs.can_fall_back(good) || at + 1 < offer.versions.len() => {
+                setbacks.refuse(at, &Blame::whole(good, reason));
             }
-            // A resource that is left out has lost its Secret or its pool, as if it were deleted.
-            Choice::Nothing if setbacks.drop_blamed(&conflict) => {}
+            // The source only takes away, such as a pool or a CA, as if it were deleted.
+            Choice::Fallback | Choice::Nothing if setbacks.drop_blamed(&conflict) => {}
             _ => {
-                let former = setbacks.pinned.insert(good, conflict.reason);
+                let former = setbacks.pinned.insert(good, reason);
                 ensure!(former.is_none(), "the member's refusals keep changing");
             }
         }

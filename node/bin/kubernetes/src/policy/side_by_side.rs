@@ -1,13 +1,15 @@
 //! The controller and the operator at one door, in one process.
 
 use super::{
+    fragment::Fragment,
     in_force::InForce,
     merge::{Inputs, Merged, Rejection, ValidationContext},
     settle::{Applier, settle},
-    source::Source,
-    tests::{config_map, connection, pool, user},
+    source::{Kind, Source},
+    tests::{config_map, connection, object, pool, user},
+    users,
 };
-use crate::files::write_private;
+use crate::{files::write_private, resources::VpnAuthority};
 use evergate_changes::{Change, Origin, Refused, UserChange, admit, admit_user};
 use evergate_config::{NamedFiles, PolicyTable, parse_sent, schema::Defaults};
 use evergate_ike::{
@@ -16,9 +18,10 @@ use evergate_ike::{
 };
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{ApplyConfigResponse, Resource, Settings, settings::Text};
+use evergate_provision::pki;
 use evergate_state::{Command, Entry, FormatVersion, State};
 use futures::FutureExt;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{cell::RefCell, collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 
@@ -45,11 +48,7 @@ impl Cluster {
     }
 
     fn set_key(&self, key: &str) {
-        write_private(
-            &self.secrets.path().join("secrets/there/psk"),
-            key.as_bytes(),
-        )
-        .unwrap();
+        self.set_file("there/psk", key);
     }
 
     fn commit(&self, commands: Vec<Command>) {
@@ -67,6 +66,11 @@ impl Cluster {
 
     fn names(&self, table: PolicyTable) -> String {
         table.names(&self.policy()).join(" ")
+    }
+
+    fn set_file(&self, path: &str, contents: &str) {
+        let path = self.secrets.path().join("secrets").join(path);
+        write_private(&path, contents.as_bytes()).unwrap();
     }
 
     fn keys(&self) -> Vec<String> {
@@ -465,9 +469,11 @@ fn a_narrowing_does_not_wait_for_a_mistake_in_its_own_entry() {
     };
     let accepted = spec("10.2.0.0/16", "there");
     for (network, left) in [
-        ("10.2.0.0/24", "10.2.0.0/24"),
         ("10.0.0.0/8", "10.2.0.0/16"),
         ("10.3.0.0/16", "10.2.0.0/16"),
+        ("10.2.0.0/24", "10.2.0.0/24"),
+        // An invalid version does not give back what another has taken.
+        ("10.2.0.0/16", "10.2.0.0/24"),
     ] {
         cluster.reconcile(&[connection("c", spec(network, "misspelt"), Some(&accepted))]);
         assert_eq!(narrowed(&cluster.policy()), left);
@@ -511,7 +517,7 @@ fn a_conflict_with_entries_in_force_is_the_fault_of_the_object_that_has_changed(
     cluster.reconcile(&[staff(), site("gone", 1)]);
     let overlapping = config_map("a", "[pools.guests]\naddrs = '10.99.0.0/25'");
     let rejections = cluster.reconcile(&[overlapping, staff(), site("new", 2)]);
-    assert_eq!(Vec::from_iter(rejections.keys()), [&0]);
+    assert_eq!(Vec::from_iter(rejections.keys()), [&0], "{rejections:?}");
     assert_eq!(cluster.names(PolicyTable::Pools), "staff");
     assert_eq!(cluster.names(CONNECTIONS), "new");
 
@@ -716,4 +722,131 @@ fn a_rollback_undoes_only_what_the_operator_has_done() {
     assert_eq!(cluster.names(CONNECTIONS), "a");
     cluster.reconcile(&[site("a", 1)]);
     assert!(!cluster.policy().connections[0].disabled);
+}
+
+/// A connection whose spec has been accepted.
+fn settled(name: &str, spec: Value) -> Source {
+    connection(name, spec.clone(), Some(&spec))
+}
+
+#[test]
+fn a_newcomer_that_would_make_a_resource_invalid_is_refused_in_its_place() {
+    let cluster = Cluster::new();
+    let spec = json!({ "id": "alice@staff.test", "psk": { "name": "there", "key": "psk" } });
+    let alice = || users::source(&object("alice", spec.clone(), Some(&spec)));
+    let branch = || settled("branch", json!({ "remote": { "id": "b.test" } }));
+    cluster.reconcile(&[alice(), branch()]);
+    let before = cluster.policy();
+    for (text, victim) in [
+        ("algorithms.profile = 'cnsa2'", "VpnConnection branch"),
+        (
+            "secrets.k = { ids = ['alice@staff.test'], secret = 'k' }",
+            "VpnUser alice",
+        ),
+        (
+            "connections.c.remote.id = 'alice@staff.test'",
+            "VpnUser alice",
+        ),
+    ] {
+        let rejections = cluster.reconcile(&[config_map("m", text), alice(), branch()]);
+        assert_eq!(Vec::from_iter(rejections.keys()), [&0], "{text}");
+        assert!(rejections[&0].reason.contains(victim), "{rejections:?}");
+        assert_eq!(cluster.policy(), before);
+    }
+}
+
+#[test]
+fn a_resource_whose_pool_or_secret_is_deleted_is_left_out_as_a_whole() {
+    let cluster = Cluster::new();
+    let psk = json!({ "name": "there", "key": "psk" });
+    let people = || {
+        settled(
+            "people",
+            json!({ "remote": { "id": "p" }, "pools": ["p"], "psk": psk }),
+        )
+    };
+    let both = || [pool("p", "10.99.0.0/24", Some("10.99.0.0/24")), people()];
+    cluster.reconcile(&both());
+    assert!(!cluster.reconcile(&[people()])[&0].fell_back);
+    assert!(cluster.keys().is_empty() && cluster.policy().connections.is_empty());
+    assert_eq!(cluster.reconcile(&both()), BTreeMap::new());
+    fs::remove_dir_all(cluster.secrets.path().join("secrets/there")).unwrap();
+    assert!(!cluster.reconcile(&both())[&1].fell_back);
+    assert!(cluster.keys().is_empty() && cluster.policy().connections.is_empty());
+}
+
+#[test]
+fn a_bad_certificate_ends_nothing_a_further_ca_waits_and_a_replaced_one_goes() {
+    let [first, second] = [(); 2].map(|()| pki::authority().unwrap());
+    let own = pki::issue(&first, "gw.example").unwrap();
+    let crl = pki::extend_list(&first, None, &[]).unwrap();
+    let file = |key: &str| json!({ "name": "tls", "key": key });
+    let spec = json!({ "cacert": file("ca.crt"), "crl": file("ca.crl") });
+    let as_resource = |is_valid: bool| {
+        let mut new = spec.clone();
+        if !is_valid {
+            new["crlUris"] = json!(["htp:/x"]);
+        }
+        let authority: VpnAuthority = object("ca", new, Some(&spec));
+        Source::of_resource(&authority, Kind::Authority, Fragment::authority)
+    };
+    let in_config_map = |is_valid: bool| {
+        let text = "[authorities.ca]\ncacert = 'secrets/tls/ca.crt'\ncrl = 'secrets/tls/ca.crl'\n";
+        config_map("m", &[text, if is_valid { "" } else { "[oops" }].concat())
+    };
+    let peers = json!({
+        "local": { "auth": "pubkey", "tlsSecret": "tls" },
+        "remote": { "auth": "pubkey" },
+    });
+    let both = first.certificate.clone() + &second.certificate;
+    for authority in [&as_resource as &dyn Fn(bool) -> Source, &in_config_map] {
+        let cluster = Cluster::new();
+        let reconcile =
+            |is_valid| cluster.reconcile(&[authority(is_valid), settled("peers", peers.clone())]);
+        let restore = || {
+            cluster.set_file("tls/ca.crt", &first.certificate);
+            cluster.set_file("tls/ca.crl", &crl);
+            cluster.set_file("tls/tls.crt", &own.certificate);
+            cluster.set_file("tls/tls.key", &own.key);
+            assert_eq!(reconcile(true), BTreeMap::new());
+        };
+        for (key, contents, is_valid) in [
+            ("ca.crl", "garbage", true),
+            ("ca.crt", "garbage", true),
+            ("tls.crt", "garbage", true),
+            ("tls.key", &second.key, true),
+            ("ca.crt", &both, false),
+        ] {
+            restore();
+            let before = cluster.policy();
+            cluster.set_file(&format!("tls/{key}"), contents);
+            assert_eq!(reconcile(is_valid).len(), 1, "{key}");
+            assert_eq!(cluster.policy(), before, "{key}");
+        }
+        // The CRL is still that of the first CA.
+        for contents in [&second.certificate, ""] {
+            restore();
+            cluster.set_file("tls/ca.crt", contents);
+            reconcile(true);
+            assert!(cluster.policy().authorities.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_site_stays_while_the_config_map_that_it_moves_to_is_not_toml() {
+    let cluster = Cluster::new();
+    let former = tables("a", 1) + &tables("b", 2) + &tables("bb", 3);
+    cluster.reconcile(&[config_map("m", &former), site("acme", 4)]);
+    let broken = tables("b", 2) + "# [connections.bb]\n[connections.acme]\n[oops";
+    let rejections =
+        cluster.reconcile(&[config_map("m", &tables("a", 1)), config_map("n", &broken)]);
+    assert!(rejections[&1].is_unreadable);
+    assert_eq!(cluster.names(CONNECTIONS), "a b");
+    assert_eq!(cluster.names(PolicyTable::Secrets), "a b");
+    let misspelt = tables("b", 2).replace("connections", "conections");
+    assert_eq!(
+        cluster.reconcile(&[config_map("n", &misspelt)])[&0].spared,
+        ["connections.b"]
+    );
 }

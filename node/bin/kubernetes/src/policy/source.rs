@@ -3,7 +3,7 @@
 use super::{
     fallback,
     fragment::{Fragment, FragmentError},
-    merge::Offer,
+    offer::Offer,
     users,
 };
 use crate::{

@@ -10,7 +10,7 @@ use crate::{
     api::{ApiError, ApiServer, Namespaced},
     resources::{ResourceStatus, VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
-use evergate_proto::admin::ApplyConfigResponse;
+use evergate_proto::admin::{ApplyConfigResponse, ChangeKind, PolicyChange};
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
     jiff::Timestamp,
@@ -20,6 +20,9 @@ use kube::{
     core::PartialObjectMeta,
 };
 use serde_json::{Value, json};
+
+/// The entries that a message names. An event holds a kilobyte.
+const MAX_NAMED: usize = 5;
 
 /// A condition without its history.
 struct Observation {
@@ -34,20 +37,10 @@ impl Observation {
         let (reason, message) = match verdict {
             Verdict::Accepted(warnings) if warnings.is_empty() => ("Applied", "in force".into()),
             Verdict::Accepted(warnings) => ("AppliedWithWarnings", warnings.join("; ")),
-            Verdict::Rejected(Rejection {
-                reason,
-                fell_back,
-                disables,
-            }) => match fell_back {
-                true if *disables => ("Invalid", format!("{reason}; the user is disabled")),
-                true => (
-                    "Invalid",
-                    format!(
-                        "{reason}; the previous version stays in force, less what this one takes away"
-                    ),
-                ),
-                false => ("Invalid", reason.clone()),
-            },
+            Verdict::Rejected(rejection) => {
+                let message = format!("{}{}", rejection.reason, consequence(rejection));
+                ("Invalid", message)
+            }
         };
         Self {
             kind: "Accepted",
@@ -94,12 +87,54 @@ impl Observation {
     }
 }
 
+/// What stays in force of an invalid object, as the end of a sentence.
+fn consequence(rejection: &Rejection) -> String {
+    let stays = "; the previous version stays in force";
+    match rejection {
+        Rejection {
+            fell_back: false, ..
+        } => String::new(),
+        Rejection { disables: true, .. } => "; the user is disabled".to_owned(),
+        Rejection {
+            is_unreadable: true,
+            ..
+        } => format!("{stays}, whatever this text says"),
+        Rejection { spared, .. } if spared.is_empty() => {
+            format!("{stays}, less what this one plainly takes away")
+        }
+        Rejection { spared, .. } => {
+            format!(
+                "{stays}, and these are not removed yet: {}",
+                some_of(spared)
+            )
+        }
+    }
+}
+
+/// The first of some items, and the number of the others.
+fn some_of(all: &[String]) -> String {
+    let first = all[..all.len().min(MAX_NAMED)].join(", ");
+    match all.len().saturating_sub(MAX_NAMED) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
 /// What a change does, in the member's words.
 pub(super) fn summary(applied: &ApplyConfigResponse) -> String {
-    let mut parts = vec![format!(
-        "{} entries of the policy changed",
-        applied.changes.len()
-    )];
+    let change = |change: &PolicyChange| {
+        let verb = match change.kind() {
+            ChangeKind::Added => "adds",
+            ChangeKind::Removed => "removes",
+            _ => "changes",
+        };
+        match &change.name[..] {
+            "" => format!("{verb} {}", change.table),
+            name => format!("{verb} {} {name:?}", change.table),
+        }
+    };
+    let changes = Vec::from_iter(applied.changes.iter().map(change));
+    let mut parts = vec![some_of(&changes)];
     parts.extend(applied.effects.iter().map(|effect| effect.text.clone()));
     if let Some(first) = applied.losses.first() {
         parts.push(format!(

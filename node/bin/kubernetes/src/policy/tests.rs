@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-fn object<K: DeserializeOwned>(name: &str, spec: Value, accepted: Option<&Value>) -> K {
+pub(super) fn object<K: DeserializeOwned>(name: &str, spec: Value, accepted: Option<&Value>) -> K {
     let status = json!({ "lastAcceptedSpec": accepted.map(Value::to_string) });
     serde_json::from_value(json!({ "metadata": { "name": name }, "spec": spec, "status": status }))
         .unwrap()

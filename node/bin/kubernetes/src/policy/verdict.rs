@@ -2,7 +2,8 @@
 
 use super::{
     in_force::InForce,
-    merge::{Merged, Offer, Rejection},
+    merge::{Merged, Rejection},
+    offer::Offer,
 };
 
 /// The outcome for a source's present contents.

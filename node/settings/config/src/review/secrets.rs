@@ -175,8 +175,11 @@ fn unused(policy: &Policy) -> Vec<Concern> {
         .chain(of_radius)
         .map(|c| &c.private_key[..])
         .collect();
+    // Several entries may have one key, as those of Kubernetes objects with one Secret do.
     let keys = policy.private_keys.iter();
-    all.extend(keys.filter(|k| !signing.contains(&k.name[..])).map(|k| {
+    let named = keys.clone().filter(|k| signing.contains(&k.name[..]));
+    let used: HashSet<&[u8]> = named.map(|k| &k.spki[..]).collect();
+    all.extend(keys.filter(|k| !used.contains(&k.spki[..])).map(|k| {
         let text = format!(
             "the private key {:?} matches nothing in any connection's certs or pubkeys",
             k.name

@@ -6,12 +6,10 @@ use super::{
     extent::{Kind, compare, texts},
     rounds, rounds_mut,
 };
-use crate::policy::fragment::Entry;
+use crate::policy::{files::Files, fragment::Entry};
 use evergate_config::is_reference;
+use std::collections::BTreeSet;
 use toml::{Table, Value};
-
-/// Tells whether a path names a key of a Secret that can be read.
-pub(in crate::policy) type IsUsable<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A credential, by the keys that can give it.
 pub(super) struct Credential {
@@ -81,16 +79,44 @@ fn label(credential: &Credential, round: usize) -> String {
     }
 }
 
-/// The keys of an entry that name Secrets with credentials. The policy in force has only their
-/// contents, so the member stores these beside it.
-pub(in crate::policy) fn secret_keys(entry: &Entry) -> Table {
+/// The name beside a [`label`] under which [`secret_keys`] has the fingerprints of certificates.
+fn label_of_certificates(label: &str) -> String {
+    format!("{label}.sha256")
+}
+
+/// The fingerprints of the certificates in the files of a credential, if it has only such files.
+fn certificates(paths: &Value, files: &dyn Files) -> Option<BTreeSet<String>> {
+    let each = texts(paths)?
+        .into_iter()
+        .map(|path| files.certificates(path));
+    Some(
+        each.collect::<Option<Vec<_>>>()?
+            .into_iter()
+            .flatten()
+            .collect(),
+    )
+}
+
+/// The keys of an entry that name Secrets with credentials, and the certificates in those. The
+/// policy in force does not say where its credentials have come from, so the member stores this
+/// beside it.
+pub(in crate::policy) fn secret_keys(entry: &Entry, files: &dyn Files) -> Table {
     let mut all = entry.secret_keys.clone();
     for (round, holder) in holders(entry).into_iter().enumerate() {
         for credential in credentials_of(entry.table) {
             let named = holder.get(credential.file).filter(|value| {
                 texts(value).is_some_and(|paths| !paths.into_iter().any(is_reference))
             });
-            all.extend(named.map(|value| (label(credential, round), value.clone())));
+            let Some(paths) = named else {
+                continue;
+            };
+            let label = label(credential, round);
+            if credential.may_have_certificates()
+                && let Some(found) = certificates(paths, files)
+            {
+                all.insert(label_of_certificates(&label), Vec::from_iter(found).into());
+            }
+            all.insert(label, paths.clone());
         }
     }
     all
@@ -102,13 +128,13 @@ pub(super) fn renew(
     entry: &mut Entry,
     new: Option<&Entry>,
     (stage, is_complete): (Stage, bool),
-    is_usable: IsUsable<'_>,
+    files: &dyn Files,
 ) -> bool {
     let count = holders(entry).len();
     // A key that is meant for other peers must not open the door in the name of the former ones.
     let coming = new.filter(|new| is_for_same_peers(entry, new)).map(holders);
     let coming = coming.filter(|all| all.len() == count).unwrap_or_default();
-    let mut followed = secret_keys(entry);
+    let mut followed = secret_keys(entry, files);
     let own = match entry.table {
         "connections" => rounds_mut(entry.value.get_mut("remote")),
         _ => Vec::from_iter(entry.value.as_table_mut()),
@@ -119,8 +145,9 @@ pub(super) fn renew(
             let renewal = Renewal {
                 credential,
                 followed: followed.get(&label),
+                trusted: followed.get(&label_of_certificates(&label)).and_then(texts),
                 new: coming.get(round).copied(),
-                is_usable,
+                files,
             };
             match renewal.outcome(holder, stage, is_complete) {
                 Outcome::Unchanged => {}
@@ -129,6 +156,7 @@ pub(super) fn renew(
                 outcome => {
                     holder.retain(|key, _| !credential.keys().any(|own| own == key));
                     followed.remove(&label);
+                    followed.remove(&label_of_certificates(&label));
                     if let Outcome::Set(key, value) = outcome {
                         holder.insert(key.to_owned(), value);
                     }
@@ -149,6 +177,10 @@ fn is_for_same_peers(entry: &Entry, new: &Entry) -> bool {
 }
 
 impl Credential {
+    fn may_have_certificates(&self) -> bool {
+        self.inline.is_empty() && self.loss == Loss::Voids
+    }
+
     fn keys(&self) -> impl Iterator<Item = &'static str> {
         [self.file].into_iter().chain(self.inline.iter().copied())
     }
@@ -165,9 +197,11 @@ struct Renewal<'a> {
     credential: &'a Credential,
     /// The files that the credential in force has come from.
     followed: Option<&'a Value>,
+    /// The fingerprints of the certificates that they had.
+    trusted: Option<Vec<&'a str>>,
     /// The table of the new version.
     new: Option<&'a Table>,
-    is_usable: IsUsable<'a>,
+    files: &'a dyn Files,
 }
 
 impl Renewal<'_> {
@@ -182,6 +216,17 @@ impl Renewal<'_> {
             return Outcome::Gone;
         }
         let renewed = self.stated().or_else(|| self.still_there());
+        if let Some((trusted, (key, paths))) = self.trusted.as_ref().zip(renewed.clone()) {
+            let found = certificates(&paths, self.files);
+            let has_lost = found.is_some_and(|now| trusted.iter().any(|old| !now.contains(*old)));
+            return match stage {
+                Stage::Renewed if has_lost => Outcome::Set(key, paths),
+                // The new certificates cannot be used, as when the CRL is still the former CA's.
+                Stage::Narrowed if has_lost => Outcome::Gone,
+                // More certificates would admit more peers.
+                _ => Outcome::Unchanged,
+            };
+        }
         match (stage, renewed) {
             (_, None) if self.followed.is_some() => Outcome::Gone,
             (Stage::Renewed, Some((key, value))) => Outcome::Set(key, value),
@@ -203,7 +248,7 @@ impl Renewal<'_> {
             let paths = texts(value).filter(|all| !all.is_empty())?;
             let before = self.followed.and_then(texts);
             let only_adds = before.is_some_and(|all| all.iter().all(|own| paths.contains(own)));
-            if only_adds || !paths.into_iter().all(self.is_usable) {
+            if only_adds || !paths.into_iter().all(|path| self.files.has(path)) {
                 return None;
             }
         }
@@ -214,7 +259,7 @@ impl Renewal<'_> {
     fn still_there(&self) -> Option<(&'static str, Value)> {
         let followed = self.followed?;
         let mut paths = texts(followed)?;
-        paths.retain(|path| (self.is_usable)(path));
+        paths.retain(|path| self.files.has(path));
         let value = match followed {
             _ if paths.is_empty() => return None,
             Value::Array(_) => paths.into(),

@@ -13,8 +13,10 @@ pub(super) enum Kind {
     Peers,
     /// One of those, which is written without brackets.
     Peer,
-    /// Names of users, groups, pools and the like.
+    /// Names of users, domains and the like.
     Names,
+    /// Names of groups or pools. If one is misspelt, another entry may get the blame.
+    References,
 }
 
 impl Kind {
@@ -73,7 +75,7 @@ impl Item {
             let extents = match kind {
                 Kind::Packets => selectors(text)?.into_iter().map(Extent::Packets).collect(),
                 Kind::Peers | Kind::Peer => vec![Extent::Peers(text.parse().ok()?)],
-                Kind::Names => vec![Extent::Name(text.to_lowercase())],
+                Kind::Names | Kind::References => vec![Extent::Name(text.to_lowercase())],
             };
             all.extend(extents.into_iter().map(|extent| Self {
                 text: match &extent {

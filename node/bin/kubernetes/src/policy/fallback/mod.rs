@@ -5,6 +5,7 @@
 //! allows too, and get its [credentials].
 
 mod credentials;
+mod doubts;
 mod extent;
 mod narrowing;
 mod networks;
@@ -12,10 +13,14 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
-pub(super) use credentials::{IsUsable, secret_keys};
+pub(super) use credentials::secret_keys;
 
-use super::fragment::{Entry, Fragment, FragmentError, SecretFile};
-use evergate_config::{PolicyTable, TEMPLATES, schema::Shape, with_inherited};
+use super::{
+    files::{Files, UnreadFiles},
+    fragment::{Entry, Fragment},
+};
+use doubts::Doubts;
+use evergate_config::{PolicyTable, TEMPLATES, with_inherited};
 use evergate_model::selector::TrafficSelector;
 use narrowing::Terms;
 use std::{
@@ -62,8 +67,9 @@ pub(super) struct Fallback {
     new: BTreeMap<(&'static str, String), Entry>,
     /// The keys in `new` of the entries that are added, by their tables and subjects.
     added: BTreeMap<(&'static str, Vec<String>), String>,
-    /// Whether what the new version lacks is meant to go.
-    is_complete: bool,
+    doubts: Doubts,
+    /// Whether any entry may have the fault.
+    is_faulty: bool,
     /// The remote networks that the new version gives to another child or an interface.
     moved: Vec<TrafficSelector>,
 }
@@ -75,28 +81,40 @@ impl Fallback {
         new: Option<&Fragment>,
         templates: &Table,
     ) -> Self {
-        // The entries that seem to be missing may be in the misspelt table.
-        let is_complete =
-            new.is_some_and(|own| !matches!(own.fault, Some(FragmentError::UnknownTable(_))));
-        let entries = new.map_or_else(Vec::new, |own| resolved(&own.entries, templates));
-        Self::new(former, entries, is_complete)
+        let Some(new) = new else {
+            return Self::new(former, Vec::new(), Doubts::total());
+        };
+        let entries = resolved(&new.entries, templates);
+        let doubts = Doubts::of(&entries, &new.unknown);
+        Self::new(former, entries, doubts)
     }
 
     /// Of a custom resource. One that trades its key for a certificate or a password takes nothing
-    /// away, so what it lacks counts only if it adds nothing.
-    pub(super) fn of_resource(former: &[Entry], new: Option<&Fragment>) -> Self {
-        let keys = BTreeSet::from_iter(former.iter().map(Entry::key));
-        let files = BTreeSet::from_iter(former.iter().flat_map(Entry::files));
-        let is_complete = new.is_some_and(|new| {
+    /// away, so what it lacks counts only if it adds nothing to the version that was `accepted`.
+    pub(super) fn of_resource(
+        former: &[Entry],
+        accepted: Option<&Fragment>,
+        new: Option<&Fragment>,
+    ) -> Self {
+        let only_removes = accepted.zip(new).is_some_and(|(accepted, new)| {
+            let is_known = |entry: &Entry| accepted.entries.iter().any(|e| e.key() == entry.key());
             new.fault.is_none()
-                && new.files.is_subset(&files)
-                && new.entries.iter().all(|entry| keys.contains(&entry.key()))
+                && new.files.is_subset(&accepted.files)
+                && new.entries.iter().all(is_known)
         });
         let entries = new.map_or_else(Vec::new, |own| own.entries.clone());
-        Self::new(former, entries, is_complete)
+        let doubts = if only_removes {
+            Doubts::default()
+        } else {
+            Doubts::total()
+        };
+        Self {
+            is_faulty: true,
+            ..Self::new(former, entries, doubts)
+        }
     }
 
-    fn new(former: &[Entry], new: Vec<Entry>, is_complete: bool) -> Self {
+    fn new(former: &[Entry], new: Vec<Entry>, doubts: Doubts) -> Self {
         let known = BTreeMap::from_iter(former.iter().map(|entry| (entry.key(), entry)));
         let mut added = BTreeMap::new();
         let mut moved = Vec::new();
@@ -113,7 +131,8 @@ impl Fallback {
             former: former.to_vec(),
             new: new.into_iter().map(|entry| (entry.key(), entry)).collect(),
             added,
-            is_complete,
+            doubts,
+            is_faulty: false,
             moved,
         }
     }
@@ -122,17 +141,17 @@ impl Fallback {
     pub(super) fn entries(
         &self,
         standing: impl Fn(&Entry, Option<&Entry>) -> Standing,
-        is_usable: IsUsable<'_>,
+        files: &dyn Files,
     ) -> Vec<Entry> {
         let kept = self.former.iter().filter_map(|former| {
             let new = self.successor(former);
-            self.kept(former, new, standing(former, new), is_usable)
+            self.kept(former, new, standing(former, new), files)
         });
         let known = BTreeSet::from_iter(self.former.iter().map(Entry::key));
         let added = self.new.iter().filter(|(key, _)| !known.contains(*key));
         let harmless = added
             .filter(|(_, new)| standing(new, None).stage == Stage::Renewed)
-            .filter_map(|(_, new)| harmless_part(new, is_usable));
+            .filter_map(|(_, new)| harmless_part(new, files));
         kept.chain(harmless).collect()
     }
 
@@ -149,16 +168,16 @@ impl Fallback {
         former: &Entry,
         new: Option<&Entry>,
         Standing { stage, is_faulty }: Standing,
-        is_usable: IsUsable<'_>,
+        files: &dyn Files,
     ) -> Option<Entry> {
-        if new.is_none() && self.is_complete && former.grants_access() {
+        if new.is_none() && former.grants_access() && !self.doubts.may_hide(former) {
             // Without its connection, a network that has moved would leave in the clear.
             let has_moved = networks::has_any_network(former, &self.moved);
             return has_moved.then(|| former.disabled());
         }
         let terms = Terms {
-            is_faulty,
-            is_complete: self.is_complete && new.is_some_and(has_only_known_keys),
+            is_faulty: is_faulty || self.is_faulty,
+            is_complete: new.is_some_and(|new| !self.doubts.may_hide_key_of(new)),
             moved: &self.moved,
         };
         let mut entry = match new.is_some_and(Entry::is_disabled) && former.can_be_disabled() {
@@ -167,7 +186,7 @@ impl Fallback {
         };
         let narrows = new.filter(|_| stage != Stage::Unchanged);
         let admits_anybody = narrows.is_none_or(|new| narrowing::narrow(&mut entry, new, terms))
-            && credentials::renew(&mut entry, new, (stage, terms.is_complete), is_usable);
+            && credentials::renew(&mut entry, new, (stage, terms.is_complete), files);
         match admits_anybody {
             true => Some(entry),
             false if former.can_be_disabled() => Some(former.disabled()),
@@ -176,25 +195,28 @@ impl Fallback {
     }
 }
 
-/// The versions of a custom resource that are tried if its `new` one is invalid: the one that was
-/// `accepted` last, at each stage.
+/// The versions of a custom resource that are tried if its `new` one is invalid, and it has nothing
+/// in force to fall back to: the one that was `accepted` last, at each stage.
 pub(super) fn versions(accepted: &Fragment, new: Option<&Fragment>) -> Vec<Fragment> {
-    let fallback = Fallback::of_resource(&accepted.entries, new);
-    let is_usable = |path: &str| SecretFile::parse(path).is_some();
+    let fallback = Fallback::of_resource(&accepted.entries, Some(accepted), new);
     let stages = successors(Some(Stage::Renewed), |stage| stage.next());
     let mut all = Vec::from_iter(stages.map(|stage| {
         let is_faulty = true;
-        accepted.with_entries(fallback.entries(|_, _| Standing { stage, is_faulty }, &is_usable))
+        accepted.with_entries(fallback.entries(|_, _| Standing { stage, is_faulty }, &UnreadFiles))
     }));
     all.dedup();
     all
 }
 
 /// What a new entry has that admits nobody.
-fn harmless_part(new: &Entry, is_usable: IsUsable<'_>) -> Option<Entry> {
+fn harmless_part(new: &Entry, files: &dyn Files) -> Option<Entry> {
     match new.table {
         // The connections of other objects may inherit from it.
-        TEMPLATES => new.paths().into_iter().all(is_usable).then(|| new.clone()),
+        TEMPLATES => new
+            .paths()
+            .into_iter()
+            .all(|path| files.has(path))
+            .then(|| new.clone()),
         // It bars the name, for which a certificate or a RADIUS server may vouch.
         "users" if new.is_disabled() => {
             Some(Entry::new(new.table, new.name.clone(), Table::new()).disabled())
@@ -220,21 +242,6 @@ pub(super) fn resolved(entries: &[Entry], templates: &Table) -> Vec<Entry> {
         _ => entry.clone(),
     };
     entries.iter().map(complete).collect()
-}
-
-/// An unknown key may be a misspelling of one that seems to be missing.
-fn has_only_known_keys(entry: &Entry) -> bool {
-    fn fits(shape: &Shape, value: &Value) -> bool {
-        match value {
-            Value::Table(keys) => keys
-                .iter()
-                .all(|(key, inner)| shape.below(key).is_some_and(|shape| fits(shape, inner))),
-            Value::Array(items) => items.iter().all(|item| fits(shape, item)),
-            _ => true,
-        }
-    }
-    let table = entry.table.parse::<PolicyTable>();
-    table.is_ok_and(|table| fits(table.entry_shape(), &entry.value))
 }
 
 /// The tables of a connection's `remote`: one for each round of authentication.

@@ -49,7 +49,7 @@ pub(super) type Rules = &'static [(&'static str, Rule)];
 pub(super) const OF_ROUND: Rules = &[
     ("id", Rule::List(Kind::Peer, Absent::AdmitsAll)),
     ("eap_id", Rule::List(Kind::Peer, Absent::AdmitsAll)),
-    ("groups", Rule::List(Kind::Names, Absent::AdmitsAll)),
+    ("groups", Rule::List(Kind::References, Absent::AdmitsAll)),
     ("revocation", Rule::Ranks(&["relaxed", "ifuri", "strict"])),
 ];
 
@@ -60,7 +60,7 @@ pub(super) fn rules_of(table: &str) -> Rules {
         "connections" => &[
             ("local_addrs", List(Packets, AdmitsAll)),
             ("remote_addrs", List(Packets, AdmitsAll)),
-            ("pools", List(Names, Differs)),
+            ("pools", List(References, Differs)),
             ("access_rules", Flag(true)),
             ("strict_eku", Flag(true)),
             ("ppk_required", Flag(true)),
@@ -70,15 +70,15 @@ pub(super) fn rules_of(table: &str) -> Rules {
         ],
         "secrets" => &[("ids", KeyOwners)],
         "ppks" => &[("ids", List(Names, Differs))],
-        "users" => &[("groups", List(Names, AdmitsNothing))],
+        "users" => &[("groups", List(References, AdmitsNothing))],
         "pools" => &[
-            ("", Audience(&[("ids", Peers), ("groups", Names)])),
+            ("", Audience(&[("ids", Peers), ("groups", References)])),
             ("client_to_client", Flag(false)),
         ],
         "access" => &[
             (
                 "everybody",
-                Audience(&[("users", Names), ("groups", Names)]),
+                Audience(&[("users", Names), ("groups", References)]),
             ),
             ("sources", List(Names, AdmitsAll)),
             ("to", List(Packets, AdmitsNothing)),
@@ -153,7 +153,8 @@ impl Terms<'_> {
     /// What two lists have in common, if the former is to be cut down to that.
     fn common(self, kind: Kind, former: &[&str], new: &[&str]) -> Option<Vec<String>> {
         let found = compare(kind, former, new)?;
-        (found.loses && !(found.gains && self.is_faulty)).then_some(found.common)
+        let may_be_misspelt = self.is_faulty || matches!(kind, Kind::References);
+        (found.loses && !(found.gains && may_be_misspelt)).then_some(found.common)
     }
 
     fn cut_list(

@@ -5,8 +5,12 @@ use super::{
     credentials::credentials_of,
     narrowing::{OF_ROUND, Rule, rules_of},
 };
-use crate::policy::fragment::{Entry, Fragment};
+use crate::policy::{
+    files::WrittenFiles,
+    fragment::{Entry, Fragment, SecretFile},
+};
 use evergate_config::{PolicyTable, schema::Shape};
+use std::path::Path;
 use toml::{Table, Value};
 
 fn entries(text: &str) -> Vec<Entry> {
@@ -33,8 +37,10 @@ fn left(former: &str, new: &str, is_faulty: bool) -> Table {
     let new = Fragment::parse(new).ok();
     let fallback = Fallback::of_config_map(&entries(former), new.as_ref(), &Table::new());
     let stage = Stage::Renewed;
-    let is_usable = |path: &str| path.starts_with("secrets/") && !path.contains("gone");
-    plain(fallback.entries(|_, _| Standing { stage, is_faulty }, &is_usable))
+    let missing = ["k", "ca"].map(|key| SecretFile::parse(&format!("secrets/gone/{key}")).unwrap());
+    let missing = missing.map(|file| (file, String::new())).into();
+    let files = WrittenFiles::new(Path::new("/nonexistent"), &missing);
+    plain(fallback.entries(|_, _| Standing { stage, is_faulty }, &files))
 }
 
 /// Checks an entry `x` of a table, with the keys that are left if the fault is in it, and if it is
@@ -266,6 +272,50 @@ fn what_cannot_be_understood_changes_nothing() {
     for new in ["[connections", "[conections.x]"] {
         assert_eq!(left(&whole, new, false), plain(entries(&whole)));
     }
+}
+
+#[test]
+fn a_lost_header_or_a_misspelt_table_spares_only_what_it_may_hide() {
+    let [key, site] = [
+        "[secrets.a]\nsecret = 'k'\n",
+        "[connections.b]\nremote.id = 'b'\n",
+    ];
+    let former = format!("{key}{site}[users.c]\n");
+    for new in [
+        format!("{key}remote.id = 'b'"),
+        format!("remote.id = 'b'\n{key}"),
+        format!("{key}{}", site.replace("connections", "conections")),
+    ] {
+        assert_eq!(
+            left(&former, &new, true),
+            plain(entries(&[key, site].concat())),
+            "{new}"
+        );
+    }
+    for new in ["[secret.d]", "dpd_dealy = 1"] {
+        assert_eq!(
+            left(&former, &[key, new].concat(), true),
+            plain(entries(key))
+        );
+    }
+}
+
+#[test]
+fn a_misspelt_group_takes_nothing_away_and_a_quoted_flag_does() {
+    let rule = "groups = ['staff']\nto = ['10.1.0.0/16']";
+    check(
+        "access",
+        rule,
+        &rule.replace("staff", "stuff"),
+        [Some(rule); 2],
+    );
+    check(
+        "users",
+        "",
+        "disabled = 'true'",
+        [Some("disabled = true"); 2],
+    );
+    check("users", "", "disabled = 'false'", [Some(""); 2]);
 }
 
 #[test]
