@@ -102,8 +102,8 @@ pub fn parse(packet: &[u8]) -> Result<InnerPacket, PacketError> {
     }
 }
 
-/// Whether a [parsed](parse) packet names further hosts on its way: by a source route of IPv4, or by
-/// a routing header of IPv6. Options that cannot be read count as one.
+/// Whether a [parsed](parse) packet names further hosts on its way: by a source route of IPv4, or
+/// by a routing header of IPv6. Options that cannot be read count as one.
 #[inline]
 pub fn is_source_routed(packet: &[u8], inner: &InnerPacket) -> bool {
     match inner.selectors.source {

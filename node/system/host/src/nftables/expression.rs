@@ -281,16 +281,8 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::FromHost => equals(meta(list, META_IN_INDEX), &[0; 4]),
         Expression::ToType(kind) => equals(meta(list, META_OUT_TYPE), &kind.to_ne_bytes()),
         Expression::LaterFragment(key) => is_later_fragment(list, key),
-        Expression::EarlyFragment => {
-            let offset = masked(payload(list, Base::Network, 6, 2), &[0x1f, 0xff]);
-            compare(offset, LESS, &[0, 3])
-        }
-        Expression::Reaches(len) => {
-            // A rule ends at a load beyond the packet, and `nft` shows no load without a
-            // comparison.
-            let last = u32::try_from(len.saturating_sub(1)).unwrap_or(u32::MAX);
-            compare(payload(list, Base::Transport, last, 1), AT_LEAST, &[0])
-        }
+        Expression::EarlyFragment => is_early_fragment(list),
+        Expression::Reaches(len) => reaches(list, len),
         Expression::SelectList(offset, key, map) => select_list(list, offset, key, map),
         Expression::Listed(address, port, key, set) => is_listed(list, address, port, key, set),
         Expression::ClearPriority => set_priority(load(list, REGISTER, &[0; 4])),
@@ -326,6 +318,17 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Accept => verdict(list, code(ACCEPT)),
         Expression::Drop => verdict(list, code(DROP)),
     }
+}
+
+fn is_early_fragment(list: Attributes) -> Attributes {
+    let offset = masked(payload(list, Base::Network, 6, 2), &[0x1f, 0xff]);
+    compare(offset, LESS, &[0, 3])
+}
+
+fn reaches(list: Attributes, len: usize) -> Attributes {
+    // A rule ends at a load beyond the packet, and `nft` shows no load without a comparison.
+    let last = u32::try_from(len.saturating_sub(1)).unwrap_or(u32::MAX);
+    compare(payload(list, Base::Transport, last, 1), AT_LEAST, &[0])
 }
 
 fn one_in(list: Attributes, power: u8) -> Attributes {
