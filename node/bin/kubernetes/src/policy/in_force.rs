@@ -1,7 +1,8 @@
 //! The policy in force, and the part of it that each source falls back to.
 //!
 //! A source whose new contents cannot be applied [falls back](super::fallback) to the entries that
-//! it has in force. Their keys and certificates stay at the member, and the document refers to them.
+//! it has in force. Their keys and certificates stay at the member, and the document refers to
+//! them.
 
 use super::{
     document::Document,
