@@ -49,6 +49,8 @@ pub(super) struct Rejection {
     pub(super) is_unreadable: bool,
     /// The entries that stay although they are missing from the newest version.
     pub(super) spared: Vec<String>,
+    /// The connections that admit nobody, although the newest version does not disable them.
+    pub(super) closed: Vec<String>,
 }
 
 /// A valid policy.
@@ -73,6 +75,8 @@ pub(super) struct Inputs<'a> {
     fallbacks: Vec<OnceCell<Fallback>>,
     /// The templates of all ConfigMaps.
     templates: Table,
+    /// The names of the pools that any source offers.
+    pools: BTreeSet<&'a str>,
     in_force: &'a InForce,
     operators_connections: Policy,
 }
@@ -84,7 +88,9 @@ impl<'a> Inputs<'a> {
         in_force: &'a InForce,
     ) -> Self {
         let mut fragments = offers.iter().flat_map(|o| o.versions.iter().flatten());
-        let templates = (fragments.clone().flat_map(|fragment| &fragment.entries))
+        let entries = fragments.clone().flat_map(|fragment| &fragment.entries);
+        let pools = entries.clone().filter(|entry| entry.table == "pools");
+        let templates = entries
             .filter(|entry| entry.table == TEMPLATES)
             .map(|entry| (entry.name.clone(), entry.value.clone()));
         Self {
@@ -94,6 +100,7 @@ impl<'a> Inputs<'a> {
             former: in_force.of_sources(offers),
             fallbacks: offers.iter().map(|_| OnceCell::new()).collect(),
             templates: templates.collect(),
+            pools: pools.map(|entry| &entry.name[..]).collect(),
             in_force,
             // Only users are compared with them.
             operators_connections: match fragments.any(|fragment| fragment.user.is_some()) {
@@ -133,7 +140,13 @@ impl<'a> Inputs<'a> {
     /// or if only one of its versions can tell what it takes away.
     pub(super) fn can_fall_back(&self, source: usize) -> bool {
         let offer = self.offers[source];
-        let has_secrets = |own: &Fragment| self.lacking_secrets(source, own).is_empty();
+        let has_secrets = |own: &Fragment| {
+            // The CRL in force stands in for one that is missing.
+            let crls = own.entries.iter().filter_map(|e| e.value.get("crl"));
+            let crls = Vec::from_iter(crls.filter_map(|path| SecretFile::parse(path.as_str()?)));
+            let is_lacking = |file| self.context.missing.contains_key(file) && !crls.contains(file);
+            !own.files.iter().any(is_lacking)
+        };
         offer.text.is_some()
             || (!self.former[source].is_empty()
                 && offer.newest().is_some_and(|new| !new.disables())
@@ -149,7 +162,7 @@ impl<'a> Inputs<'a> {
     ) -> Result<Cow<'a, Fragment>, &'a FragmentError> {
         let offer = self.offers[source];
         let former = &self.former[source];
-        let mut entries = match choice {
+        let entries = match choice {
             Choice::Version(at) => {
                 let version = offer.versions[at].as_ref()?;
                 return version
@@ -164,9 +177,15 @@ impl<'a> Inputs<'a> {
                 });
                 fallback.entries(|old, new| setbacks.standing(source, old, new), &self.files)
             }
-            Choice::Nothing => Vec::new(),
+            Choice::Nothing => former.clone(),
         };
-        entries.retain(|entry| !setbacks.is_dropped(source, entry));
+        let entries = Vec::from_iter(entries.into_iter().filter_map(|entry| {
+            match choice == Choice::Nothing || setbacks.is_dropped(source, &entry) {
+                true if setbacks.is_abandoned(source, &entry) => None,
+                true => fallback::placeholder(&entry, &self.pools),
+                false => Some(entry),
+            }
+        }));
         let is_user = offer.newest().is_some_and(|new| new.user.is_some());
         let user = entries
             .iter()
@@ -219,7 +238,7 @@ impl<'a> Inputs<'a> {
         spare_sites(&fragments, policies, self.in_force.of_operator())?;
         Ok(Merged {
             managed: self.managed(&fragments),
-            rejections: self.rejections(&fragments, choices, setbacks),
+            rejections: self.rejections(&fragments, setbacks),
             choices: choices.to_vec(),
             document,
             files,
@@ -266,19 +285,20 @@ impl<'a> Inputs<'a> {
     fn rejections(
         &self,
         fragments: &[(usize, &Fragment)],
-        choices: &[Choice],
         setbacks: &Setbacks,
     ) -> BTreeMap<usize, Rejection> {
         let rejection = |&(source, fragment): &(usize, &Fragment)| {
             let offer = self.offers[source];
+            let closed = closed(fragment, offer.newest());
             let rejection = Rejection {
                 reason: setbacks.reason(source)?.clone(),
-                fell_back: choices[source] != Choice::Nothing && !fragment.entries.is_empty(),
+                fell_back: fragment.entries.len() > closed.len(),
                 disables: fragment.disables(),
                 is_unreadable: offer.text.is_some() && offer.newest().is_none(),
                 spared: offer
                     .newest()
                     .map_or_else(Vec::new, |new| spared(fragment, new)),
+                closed,
             };
             Some((source, rejection))
         };
@@ -321,4 +341,15 @@ fn spared(fragment: &Fragment, newest: &Fragment) -> Vec<String> {
         .filter(|e| e.grants_access() && !e.is_disabled() && !present.contains(&e.key()))
         .map(|entry| format!("{}.{}", entry.table, entry.name))
         .collect()
+}
+
+/// The disabled connections of a fragment that the `newest` version does not disable.
+fn closed(fragment: &Fragment, newest: Option<&Fragment>) -> Vec<String> {
+    let disabled = |fragment: &Fragment| {
+        let entries = fragment.entries.iter();
+        let own = entries.filter(|e| e.table == "connections" && e.is_disabled());
+        BTreeSet::from_iter(own.map(|entry| format!("connections.{}", entry.name)))
+    };
+    let meant = newest.map(disabled).unwrap_or_default();
+    disabled(fragment).difference(&meant).cloned().collect()
 }

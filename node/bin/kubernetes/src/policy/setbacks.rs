@@ -15,6 +15,7 @@ pub(super) enum Choice {
     Fallback,
     /// The entries in force, less those that the newest version removes or disables.
     Pinned,
+    /// Only the placeholders of the connections in force.
     Nothing,
 }
 
@@ -42,6 +43,8 @@ pub(super) struct Setbacks {
     stages: BTreeMap<EntryKey, Stage>,
     /// Entries in force that have become invalid, as when their pool is deleted.
     dropped: BTreeSet<EntryKey>,
+    /// Those of them whose placeholders are refused too.
+    abandoned: BTreeSet<EntryKey>,
     /// The sources that stay as they are in force, with the reasons.
     pub(super) pinned: BTreeMap<usize, String>,
 }
@@ -99,9 +102,16 @@ impl Setbacks {
 
     /// Leaves the entries out that a conflict blames. Returns whether there are any.
     pub(super) fn drop_blamed(&mut self, conflict: &Conflict) -> bool {
-        let count = self.dropped.len();
-        self.dropped.extend(conflict.blames.iter().map(Blame::key));
-        self.dropped.len() > count
+        let blamed = BTreeSet::from_iter(conflict.blames.iter().map(Blame::key));
+        let mut has_dropped = false;
+        for key in blamed {
+            has_dropped |= self.dropped.insert(key.clone()) || self.abandoned.insert(key);
+        }
+        has_dropped
+    }
+
+    pub(super) fn is_abandoned(&self, source: usize, entry: &Entry) -> bool {
+        self.abandoned.contains(&key_of(source, entry))
     }
 
     pub(super) fn is_dropped(&self, source: usize, entry: &Entry) -> bool {

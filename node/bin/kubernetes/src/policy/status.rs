@@ -38,7 +38,11 @@ impl Observation {
             Verdict::Accepted(warnings) if warnings.is_empty() => ("Applied", "in force".into()),
             Verdict::Accepted(warnings) => ("AppliedWithWarnings", warnings.join("; ")),
             Verdict::Rejected(rejection) => {
-                let message = format!("{}{}", rejection.reason, consequence(rejection));
+                let mut message = format!("{}{}", rejection.reason, consequence(rejection));
+                if !rejection.closed.is_empty() {
+                    message += "; these admit nobody, and their networks stay protected: ";
+                    message += &some_of(&rejection.closed);
+                }
                 ("Invalid", message)
             }
         };

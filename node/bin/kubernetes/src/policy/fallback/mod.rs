@@ -9,11 +9,13 @@ mod doubts;
 mod extent;
 mod narrowing;
 mod networks;
+mod placeholder;
 mod subject;
 #[cfg(test)]
 mod tests;
 
 pub(super) use credentials::secret_keys;
+pub(super) use placeholder::placeholder;
 
 use super::{
     files::{Files, UnreadFiles},

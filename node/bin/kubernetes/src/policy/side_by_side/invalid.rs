@@ -2,6 +2,14 @@
 
 use super::*;
 
+/// The remote networks of the disabled connections.
+fn closed_networks(cluster: &Cluster) -> Vec<String> {
+    let policy = cluster.policy();
+    let closed = policy.connections.iter().filter(|c| c.disabled);
+    let networks = closed.flat_map(|c| &c.children).flat_map(|c| &c.remote_ts);
+    networks.map(ToString::to_string).collect()
+}
+
 /// A connection whose spec has been accepted.
 fn settled(name: &str, spec: Value) -> Source {
     connection(name, spec.clone(), Some(&spec))
@@ -272,6 +280,7 @@ fn a_bad_certificate_ends_nothing_a_further_ca_waits_and_a_replaced_one_goes() {
     let peers = json!({
         "local": { "auth": "pubkey", "tlsSecret": "tls" },
         "remote": { "auth": "pubkey" },
+        "children": { "net": { "remoteTs": ["10.6.0.0/16"] } },
     });
     let both = first.certificate.clone() + &second.certificate;
     for authority in [&as_resource as &dyn Fn(bool) -> Source, &in_config_map] {
@@ -284,6 +293,7 @@ fn a_bad_certificate_ends_nothing_a_further_ca_waits_and_a_replaced_one_goes() {
             cluster.set_file("tls/tls.crt", &own.certificate);
             cluster.set_file("tls/tls.key", &own.key);
             assert_eq!(reconcile(true), BTreeMap::new());
+            assert!(!cluster.policy().connections[0].disabled);
         };
         for (key, contents, is_valid) in [
             ("ca.crl", "garbage", true),
@@ -304,7 +314,13 @@ fn a_bad_certificate_ends_nothing_a_further_ca_waits_and_a_replaced_one_goes() {
             cluster.set_file("tls/ca.crt", contents);
             reconcile(true);
             assert!(cluster.policy().authorities.is_empty());
+            assert_eq!(closed_networks(&cluster), ["10.6.0.0/16"]);
         }
+        restore();
+        let before = cluster.policy();
+        fs::remove_file(cluster.secrets.path().join("secrets/tls/ca.crl")).unwrap();
+        assert_eq!(reconcile(true).len(), 1);
+        assert_eq!(cluster.policy(), before);
     }
 }
 
@@ -324,4 +340,65 @@ fn a_site_stays_while_the_config_map_that_it_moves_to_is_not_toml() {
         cluster.reconcile(&[config_map("n", &misspelt)])[&0].spared,
         ["connections.b"]
     );
+}
+
+#[test]
+fn a_site_that_loses_what_it_needs_keeps_its_network_until_its_object_is_deleted() {
+    let ca = pki::authority().unwrap();
+    let own = pki::issue(&ca, "gw.example").unwrap();
+    let authority = || config_map("ca", "[authorities.ca]\ncacert = 'secrets/tls/ca.crt'");
+    let addresses = || pool("p", "10.99.0.0/24", Some("10.99.0.0/24"));
+    let as_resource = || {
+        let spec = json!({
+            "local": { "auth": "pubkey", "tlsSecret": "tls" },
+            "remote": { "auth": "pubkey" },
+            "pools": ["p"],
+            "children": { "net": { "remoteTs": ["10.6.0.0/16"] } },
+        });
+        settled("y", spec)
+    };
+    let in_config_map = || {
+        let text = "[connections.y]\nlocal.certs = ['secrets/tls/tls.crt']\n\
+            remote.auth = 'pubkey'\npools = ['p']\nchildren.net.remote_ts = ['10.6.0.0/16']\n\
+            [secrets.own]\nfile = 'secrets/tls/tls.key'";
+        config_map("y", text)
+    };
+    for (site_y, loss) in [
+        (&as_resource as &dyn Fn() -> Source, "CA"),
+        (&as_resource, "pool"),
+        (&as_resource, "Secret"),
+        (&in_config_map, "CA"),
+        (&in_config_map, "pool"),
+    ] {
+        let cluster = Cluster::new();
+        let all = || vec![site_y(), site("later", 1), authority(), addresses()];
+        let restore = || {
+            cluster.set_file("tls/ca.crt", &ca.certificate);
+            cluster.set_file("tls/tls.crt", &own.certificate);
+            cluster.set_file("tls/tls.key", &own.key);
+            assert_eq!(cluster.reconcile(&all()), BTreeMap::new(), "{loss}");
+            cluster.policy()
+        };
+        let before = restore();
+        let mut rest = all();
+        match loss {
+            "CA" => drop(rest.remove(2)),
+            "pool" => drop(rest.remove(3)),
+            _ => fs::remove_file(cluster.secrets.path().join("secrets/tls/tls.key")).unwrap(),
+        }
+        // The second round finds the placeholder in force.
+        for _ in 0..2 {
+            let rejections = cluster.reconcile(&rest);
+            assert_eq!(Vec::from_iter(rejections.keys()), [&0], "{loss}");
+            assert_eq!(rejections[&0].closed, ["connections.y"], "{loss}");
+            assert_eq!(closed_networks(&cluster), ["10.6.0.0/16"], "{loss}");
+            let policy = cluster.policy();
+            let pools = &policy.connection("y").unwrap().pools;
+            assert_eq!(pools.is_empty(), loss == "pool", "{loss}");
+        }
+        assert_eq!(restore(), before, "{loss}");
+        cluster.reconcile(&rest);
+        cluster.reconcile(&rest[1..]);
+        assert_eq!(cluster.names(CONNECTIONS), "later", "{loss}");
+    }
 }
