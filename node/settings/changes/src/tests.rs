@@ -205,6 +205,19 @@ fn networks_that_lose_or_get_protection_are_named() {
 }
 
 #[test]
+fn a_pool_that_shrinks_loses_only_the_addresses_that_it_gives_up() {
+    let pool = |first| format!("[pools.p]\naddrs = '10.99.0.{first}-10.99.0.15'");
+    assert_eq!(
+        effects(&pool(8), &pool(9)),
+        ["packets to 10.99.0.8/32 lose their protection, and can leave in the clear"]
+    );
+    assert_eq!(
+        effects(&pool(9), &pool(8)),
+        ["packets to 10.99.0.8/32 are routed into tunnels"]
+    );
+}
+
+#[test]
 fn people_who_reach_less_or_more_are_counted() {
     let with = |rules: &str| {
         format!(

@@ -8,7 +8,10 @@ use evergate_ike::{
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use evergate_proto::admin::{PolicyEffect, PolicyEffectKind};
 use ipnet::IpNet;
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    ops::Bound::{Excluded, Unbounded},
+};
 
 /// The networks whose packets a version of the policy keeps in tunnels.
 struct Protection {
@@ -49,6 +52,18 @@ fn named(mut networks: BTreeSet<IpNet>, policy: &Policy) -> BTreeSet<String> {
     all
 }
 
+/// A prefix, cut so that none of `all` lies inside a piece. If a pool's range moves, its prefixes
+/// lose only some of their addresses.
+fn pieces(net: IpNet, all: &BTreeSet<IpNet>) -> Vec<IpNet> {
+    let next = all.range((Excluded(net), Unbounded)).next();
+    match net.subnets(net.prefix_len() + 1) {
+        Ok(halves) if next.is_some_and(|inner| net.contains(inner)) => {
+            halves.flat_map(|half| pieces(half, all)).collect()
+        }
+        _ => vec![net],
+    }
+}
+
 pub(super) fn effects(
     before: &Policy,
     after: &Policy,
@@ -58,13 +73,9 @@ pub(super) fn effects(
     let children = connections.entries().flat_map(|c| &c.children);
     let selectors = children.flat_map(|child| &child.remote_ts);
     let mut candidates = BTreeSet::from_iter(selectors.flat_map(SelectorTemplate::fixed_networks));
-    candidates.extend(
-        before
-            .pools
-            .iter()
-            .chain(&after.pools)
-            .flat_map(Pool::networks),
-    );
+    let pools = before.pools.iter().chain(&after.pools);
+    let of_pools = BTreeSet::from_iter(pools.flat_map(Pool::networks));
+    candidates.extend(of_pools.iter().flat_map(|net| pieces(*net, &of_pools)));
     candidates.extend(former.routed.symmetric_difference(&coming.routed));
     candidates.retain(|net| former.has(*net) != coming.has(*net));
     let (captured, unprotected): (BTreeSet<IpNet>, _) =
