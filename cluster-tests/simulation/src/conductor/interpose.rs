@@ -238,7 +238,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
 }
 
 unsafe extern "C" {
-    #[link_name = "__real_aws_lc_0_47_0_RAND_bytes"]
+    #[link_name = concat!("__real_", env!("RAND_BYTES"))]
     fn real_rand_bytes(buffer: *mut u8, length: size_t) -> c_int;
 }
 
@@ -246,7 +246,7 @@ unsafe extern "C" {
 ///
 /// # Safety
 /// Same contract as the replaced function.
-#[unsafe(export_name = "__wrap_aws_lc_0_47_0_RAND_bytes")]
+#[unsafe(export_name = concat!("__wrap_", env!("RAND_BYTES")))]
 unsafe extern "C" fn rand_bytes(buffer: *mut u8, length: size_t) -> c_int {
     if !simulated() {
         // SAFETY: the caller upholds the original function's contract.
