@@ -135,7 +135,18 @@ pub const BAD_CHANGES: &[BadChange] = &[
         verdict: "10.97.0.7",
     },
     BadChange {
-        guard: "HostBits",
+        guard: "Ambiguity",
+        kind: "connections",
+        name: "database",
+        settings: &[
+            ("remote.id", "'database.test'"),
+            ("children.net.remote_ts", "['10.21.0.1[tcp/5432]']"),
+        ],
+        commands: &[],
+        verdict: "expected pass_other_traffic",
+    },
+    BadChange {
+        guard: "Ambiguity",
         kind: "access",
         name: "ssh",
         settings: &[("everybody", "true"), ("to", "['10.10.2.20/25']")],

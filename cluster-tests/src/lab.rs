@@ -295,7 +295,7 @@ impl Lab {
     }
 
     /// Runs several `ip` commands in one process: starting one is expensive in the guest.
-    pub(crate) fn ip_batch(&self, host: &str, commands: &[&str]) -> Result<()> {
+    pub fn ip_batch(&self, host: &str, commands: &[&str]) -> Result<()> {
         let file = NamedTempFile::new_in(self.dir())?;
         std::fs::write(&file, commands.join("\n") + "\n")?;
         self.ip(host, &format!("-batch {}", file.path().display()))

@@ -143,7 +143,7 @@ impl Member {
             program: None,
             tools: None,
         };
-        run(&[&binary()?, "keygen", "--out", &member.path("key")?])?;
+        member.make_key()?;
         member.write_config(connections, pools)?;
         let mut member = member;
         member.start_again(env)?;
@@ -163,6 +163,11 @@ impl Member {
             program: None,
             tools: None,
         })
+    }
+
+    /// Writes a cluster key to the file `key` in its directory.
+    pub fn make_key(&self) -> Result<()> {
+        run(&[&binary()?, "keygen", "--out", &self.path("key")?]).map(drop)
     }
 
     /// Has the member run another binary from its next start on.

@@ -10,6 +10,17 @@ pub fn socket(lab: &Lab, host: &str, bind: &str) -> Result<UdpSocket> {
     lab.on(host, || Ok(UdpSocket::bind(bind)?))
 }
 
+/// The Internet checksum (RFC 1071) of an even number of bytes.
+#[must_use]
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let words = bytes.chunks(2).map(|w| u16::from_be_bytes([w[0], w[1]]));
+    let sum = words.fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    (!sum).to_be_bytes()
+}
+
 /// A small generator (SplitMix64), so that a failing drill can be repeated.
 #[derive(Debug, Clone)]
 pub struct Random(pub u64);

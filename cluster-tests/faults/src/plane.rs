@@ -192,6 +192,8 @@ impl DataPlane for InterceptedPlane {
         fn unprotect_all() -> PlaneResult;
         fn protect_more(prefixes: &[ProtectedPrefix]) -> PlaneResult;
         fn unprotect(prefixes: &[IpNet]) -> PlaneResult;
+        fn change_rules(change: &evergate_host::rule_set::RuleChange) -> PlaneResult;
+        fn exempt(exemptions: &evergate_host::Exemptions);
         fn guard(rules: &GuardRules);
         fn set_interfaces(interfaces: &[InterfaceSpec]) -> PlaneResult;
         fn restore() -> Restored;

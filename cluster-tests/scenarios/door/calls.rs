@@ -259,12 +259,12 @@ fn every_call_refuses_every_bad_change() -> Result<()> {
     scenario(Setup::default(), |cluster| {
         let tunnel = cluster.start()?;
         let [_, _, member] = cluster.hosts();
-        // A rollback can bring back only what an earlier release has stored. The group and the host
-        // bits would pass: the first was right at its time, and the policy does not keep the
+        // A rollback can bring back only what an earlier release has stored. A group and an
+        // ambiguity would pass: the first was right at its time, and the policy does not keep the
         // second.
         let stored = BAD_CHANGES
             .iter()
-            .filter(|bad| !matches!(bad.guard, "Group" | "HostBits"));
+            .filter(|bad| !matches!(bad.guard, "Group" | "Ambiguity"));
         let good = parsed(&present(member)).policy;
         let first = member.status()?.policy_version + 1;
         let versions = stored.clone().map(|change| with_entry(&good, change));

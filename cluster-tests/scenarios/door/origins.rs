@@ -54,7 +54,7 @@ fn of_the_table() -> impl Iterator<Item = Case> {
     BAD_CHANGES.iter().map(|bad| {
         let versions = [with(""), with_entry(&with(""), bad)];
         let mut case = Case::new(bad.guard, bad.verdict, versions, Vec::new());
-        case.change.host_bits = alone(bad).host_bits;
+        case.change.ambiguities = alone(bad).ambiguities;
         case
     })
 }

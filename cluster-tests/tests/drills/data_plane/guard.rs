@@ -17,7 +17,7 @@ fn connects(lab: &Lab, to: SocketAddr) -> Result<bool> {
     })
 }
 
-fn is_reached(lab: &Lab, address: &str, port: u16) -> Result<()> {
+pub(crate) fn is_reached(lab: &Lab, address: &str, port: u16) -> Result<()> {
     let to = SocketAddr::new(address.parse()?, port);
     until(secs(20), &format!("{to} is reached"), || connects(lab, to))
 }

@@ -9,6 +9,7 @@ use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::{Family::V4, Lab};
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::process::Process;
+use evergate_cluster_tests::raw::checksum;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use serde_json::Value;
@@ -92,16 +93,6 @@ impl Message {
     }
 }
 
-/// The Internet checksum (RFC 1071) of an even number of bytes.
-fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes.chunks(2).map(|w| u16::from_be_bytes([w[0], w[1]]));
-    let sum = words.fold(0_u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    });
-    (!sum).to_be_bytes()
-}
-
 /// Two members with all the children up.
 struct Sites {
     gateway: Member,
@@ -121,7 +112,9 @@ impl Sites {
         let mut theirs = Connection::peer(1, V4);
         theirs.local_ts = vec!["10.10.1.0/24[tcp]".into()];
         theirs.remote_ts = vec!["10.10.2.0/24[tcp]".into()];
+        theirs.actions += "\npass_other_traffic = false";
         let mut ours = theirs.mirrored();
+        ours.actions.clone_from(&theirs.actions);
         (ours.plane, theirs.plane) = (plane, Plane::Userspace);
         for (name, client, server) in CHILDREN {
             let (client, server) = match (plane, name) {
@@ -131,6 +124,7 @@ impl Sites {
             for (c, local, remote) in [(&mut theirs, client, server), (&mut ours, server, client)] {
                 let table = format!("[connections.c1.children.{name}]");
                 c.tables += &format!("{table}\nlocal_ts = [{local}]\nremote_ts = [{remote}]\n");
+                c.tables += "pass_other_traffic = false\n";
                 // The first packet of its kind brings the child up.
                 let in_user_space = matches!(c.plane, Plane::Userspace);
                 if in_user_space && [("errors", server), ("ping", client)].contains(&(name, local))

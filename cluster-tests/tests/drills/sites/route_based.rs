@@ -143,7 +143,7 @@ fn standby(plane: Plane) -> Result<()> {
         c.actions = format!("interface = \"vpc\"\npriority = {n}\nreplay_window = 0");
         if n == 1 {
             c.actions += "\nstart_action = \"trap\"";
-            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.10.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\nexclusive = true\n".into();
+            c.tables = "[interfaces.vpc]\naddresses = [\"169.254.10.2/30\"]\nroutes = [\"10.7.0.0/16\", \"fd07::/64\"]\n".into();
         }
     })?;
     let from = socket(&sites.lab, "host", "10.10.2.10:9")?;
@@ -193,7 +193,7 @@ fn standby(plane: Plane) -> Result<()> {
     let dropped = |sites: &TwoSites| {
         let table = sites.lab.exec(
             "gw",
-            &["nft", "list chain inet evergate-routed-evergate0 forward"],
+            &["nft", "list chain inet evergate-clear-evergate0 to_routed"],
         )?;
         let count = table.split("counter packets ").nth(1);
         Ok::<u64, anyhow::Error>(

@@ -8,6 +8,7 @@ mod iptfs;
 mod key_digest;
 mod lane;
 mod names;
+pub mod packet_rule;
 mod packets;
 pub mod portal;
 pub mod prefix;

@@ -87,6 +87,12 @@ impl SelectorTemplate {
         }
     }
 
+    /// Whether it is limited to a protocol or to some ports.
+    pub fn names_a_service(&self) -> bool {
+        let any = self.resolve(&[Ipv4Addr::UNSPECIFIED.into()]);
+        any.iter().any(|ts| ts.protocol != 0 || ts.ports() != ANY)
+    }
+
     /// The selectors that this stands for when the end in question has these addresses.
     pub fn resolve(&self, addresses: &[IpAddr]) -> Vec<TrafficSelector> {
         match *self {

@@ -86,7 +86,7 @@ fn judge(config: &Config, path: &str) -> (String, ExitCode) {
     // These are among the faults.
     warnings.retain(|warning| {
         config
-            .host_bits
+            .ambiguities
             .iter()
             .all(|own| own.text != warning.message)
     });

@@ -173,7 +173,7 @@ fn child_of<'p>(
 ) -> OperationResult<&'p ChildConfig> {
     let none = || OperationError::NoConnection(connection.to_owned());
     let config = policy.connection(connection).ok_or_else(none)?;
-    let mut real = config.children.iter().filter(|c| !c.remote_ts.is_empty());
+    let mut real = config.children.iter().filter(|c| !c.is_pass());
     let found = match child {
         Some(name) => real.find(|c| c.name == name),
         None => real.next(),

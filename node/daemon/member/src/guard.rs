@@ -1,26 +1,35 @@
 //! Derives the destinations that packets out of tunnels must not reach ([`evergate_host::guard`])
-//! from this member's settings and from what the other members have reported.
+//! from this member's settings and from what the other members have reported. The same inputs give
+//! the packets that need no tunnel.
 
 use crate::gateways::Gateways;
 use evergate_config::{Config, fast_path};
 use evergate_dataplane::FastPathObstacles;
 use evergate_gateway::service::ServiceParts;
-use evergate_host::guard::{GuardRules, GuardedPort};
+use evergate_host::{
+    Exemptions,
+    guard::{GuardRules, GuardedPort},
+};
 use evergate_ike::policy::Policy;
-use evergate_state::{MemberPorts, Topic};
+use evergate_state::{MAX_MEMBER_PORTS, MemberPorts, State, Topic};
 use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    env,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 use tokio::sync::watch;
 
+/// The variable with the address of the web console. The units of both services read one file.
+const CONSOLE_LISTEN: &str = "EVERGATE_CONSOLE_LISTEN";
+
 /// This member's own settings for the rules.
 pub(crate) struct GuardSettings {
     /// The ports at which this member listens.
     pub(crate) ports: MemberPorts,
+    ike_ports: BTreeSet<u16>,
     management_from: Vec<IpNet>,
     link_local: Vec<IpNet>,
 }
@@ -56,8 +65,16 @@ impl GuardSettings {
             false => management.extend(reachable(&[api, metrics])),
         }
         management.extend(plane.management_ports.iter().map(|port| port.get()));
+        if closed.len() + management.len() < MAX_MEMBER_PORTS {
+            let console = env::var(CONSOLE_LISTEN).ok();
+            management.extend(reachable(&[console.and_then(|at| at.parse().ok())]));
+        }
         Self {
             ports: MemberPorts { closed, management },
+            ike_ports: member
+                .into_iter()
+                .flat_map(|m| [m.ike_port, m.nat_port])
+                .collect(),
             management_from: networks(&plane.management_from),
             link_local: networks(&plane.allow_link_local),
         }
@@ -75,19 +92,26 @@ impl GuardSettings {
         let mut own = gateways.changes();
         let mut last = None;
         loop {
-            let rules = self.rules(parts, &endpoints.borrow_and_update());
+            let others = endpoints.borrow_and_update().clone();
+            let wanted = (self.rules(parts, &others), self.exemptions(parts, &others));
             let plane = parts.plane.clone();
             plane.restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
-            if last.replace(rules.clone()).as_ref() != Some(&rules) {
+            if last.replace(wanted.clone()).as_ref() != Some(&wanted) {
+                let set = move || {
+                    plane.guard(&wanted.0);
+                    plane.exempt(&wanted.1);
+                };
                 // This fails only while the runtime shuts down.
-                let _ = Task::essential("guard")
-                    .spawn_blocking(move || plane.guard(&rules))
-                    .await;
+                let _ = Task::essential("guard").spawn_blocking(set).await;
             }
             let changed = tokio::select! {
                 changed = members.changed() => changed,
                 changed = own.changed() => changed,
-                changed = endpoints.changed() => changed,
+                // These come every few seconds, and the members' link addresses are read again.
+                changed = endpoints.changed() => {
+                    last = last.filter(|_| others.is_empty());
+                    changed
+                }
             };
             if changed.is_err() {
                 return;
@@ -118,6 +142,20 @@ impl GuardSettings {
             management_from: self.management_from.clone(),
             link_local: self.link_local.clone(),
             name_servers: name_servers.map(|server| IpNet::from(*server)).collect(),
+        }
+    }
+
+    /// Returns the packets that need no tunnel in the present state.
+    pub(crate) fn exemptions(&self, parts: &ServiceParts, endpoints: &[SocketAddr]) -> Exemptions {
+        let reported =
+            |state: &State| BTreeSet::from_iter(state.member_addresses().map(|(_, a)| a));
+        let mut members = parts.log.read(reported);
+        members.extend(endpoints.iter().map(SocketAddr::ip));
+        Exemptions {
+            udp_ports: self.ike_ports.clone(),
+            tcp_ports: self.ports.closed.clone(),
+            gateways: parts.policy.load().gateway_addresses().collect(),
+            members,
         }
     }
 

@@ -182,11 +182,6 @@ evergate_catalog::events! {
     /// The kernel refused to report network changes. Changes go undetected, and kernel state that
     /// other programs remove is not restored. Remedy: Restart the member.
     WARN NetworkWatchFailed = "network-watch-failed",
-    /// `rp_filter` of an interface was set to 2: see [settings](service.md#the-system).
-    INFO RpFilterLoosened = "rp-filter-loosened",
-    /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
-    /// Remedy: Set it by hand: see [settings](service.md#the-system).
-    WARN RpFilterFailed = "rp-filter-failed",
     /// This host's [BGP session](../sites/bgp.md) through a tunnel was aborted, because another
     /// member has the tunnel's gateway.
     INFO BgpSessionEnded = "bgp-session-ended",

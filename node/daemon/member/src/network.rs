@@ -3,13 +3,12 @@
 
 use crate::{cluster::MemberContext, marked};
 use evergate_catalog::log;
-use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, loosen_filters};
+use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, let_in};
 use evergate_ike::protected_prefixes::CoveredPeers;
 use evergate_state::Topic;
 use evergate_tasks::Task;
 use std::{
     io,
-    net::IpAddr,
     sync::{Arc, Weak},
     thread,
     time::Duration,
@@ -43,7 +42,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
         if !policy.ptr_eq(&Arc::downgrade(&present)) {
             policy = Arc::downgrade(&present);
             peers.follow(&present);
-            let_peers_in(&peers.addresses());
+            let_in(&peers.addresses(), marked::current());
         }
         let changed = tokio::select! {
             Ok(()) = applied.changed() => continue,
@@ -55,20 +54,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
             Some(()) => look(&context, &tun).await,
             None => return,
         }
-        let_peers_in(&peers.addresses());
-    }
-}
-
-/// Keeps strict reverse path filters from dropping the packets of peers in protected prefixes.
-fn let_peers_in(peers: &[IpAddr]) {
-    if peers.is_empty() {
-        return;
-    }
-    match loosen_filters(peers, marked::current()) {
-        Ok(links) => links.iter().for_each(|link| {
-            log!(RpFilterLoosened, link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
-        }),
-        Err(error) => log!(RpFilterFailed, "{error}"),
+        let_in(&peers.addresses(), marked::current());
     }
 }
 

@@ -107,7 +107,9 @@ fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy 
     let seen = SeenFile::read(&member.state_dir).filter(|_| config.cluster.is_none());
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
     let cleared = former.merge(&config.policy, present);
-    config.present_tables.merge(&config.policy, &cleared)
+    let mut policy = config.present_tables.merge(&config.policy, &cleared);
+    config.keep_exclusive(&mut policy, present);
+    policy
 }
 
 /// The changes that applying the file would make.
@@ -279,11 +281,11 @@ fn change_by(
     origin: Origin,
 ) -> Change {
     let taken = config
-        .host_bits
+        .ambiguities
         .iter()
         .filter(|own| !own.is_new_to(&policy));
     Change {
-        host_bits: taken.cloned().collect(),
+        ambiguities: taken.cloned().collect(),
         ..Change::whole(before, policy, origin, &author(member))
     }
 }

@@ -35,6 +35,8 @@ pub struct RunningMember {
     pub(crate) hooks: MemberHooks,
     /// Whether protected packets stay blocked after shutdown.
     pub(crate) keep_closed: bool,
+    /// The file that overrides that, if it exists then.
+    pub(crate) opening_permit: PathBuf,
     /// On a machine with nftables: the task for access rules, and the tunnel device after which the
     /// member's tables are named.
     pub(crate) filters: Option<(Enforcement, String)>,
@@ -50,6 +52,7 @@ evergate_sync::send_and_sync!(RunningMember {
     key_file,
     hooks,
     keep_closed,
+    opening_permit,
     filters
 });
 
@@ -87,7 +90,7 @@ impl RunningMember {
         }
         self.hooks.finish().await;
         let plane = &self.gateways.parts.plane;
-        if !self.keep_closed
+        if (!self.keep_closed || self.opening_permit.exists())
             && let Err(e) = plane.unprotect_all()
         {
             log!(RoutesKept, "cannot remove routes and rules: {e}");

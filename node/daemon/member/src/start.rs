@@ -185,14 +185,8 @@ pub async fn start_on(
     };
     let stop = context.stopping.clone();
     let tasks = context.tasks.clone();
-    protect(&context);
+    protect(&context, config);
     let parts = &context.gateways.parts;
-    parts
-        .plane
-        .restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
-    parts
-        .plane
-        .guard(&GuardSettings::of(config).rules(parts, &[]));
     let enforcement = machine
         .carries_packets()
         .then(|| Enforcement::start(parts, &context.name, &context.drift));
@@ -224,6 +218,7 @@ pub async fn start_on(
         key_file: KeyFile::new(member.key_file.clone(), context.replica.clone()),
         context: Arc::new(context),
         keep_closed: config.dataplane.keep_closed,
+        opening_permit: (member.admin_socket).with_file_name(evergate_config::OPENING_PERMIT),
         filters: enforcement.map(|enforcement| (enforcement, config.dataplane.tun.clone())),
     }))
 }
@@ -390,9 +385,11 @@ fn limits(config: &Config) -> HalfOpenConfig {
     }
 }
 
-/// Protects the policy's prefixes, exempting the members.
-fn protect(context: &cluster::MemberContext) {
+/// Protects the policy's prefixes, exempting the members, and guards the members' ports.
+fn protect(context: &cluster::MemberContext, config: &Config) {
     let parts = &context.gateways.parts;
+    let settings = GuardSettings::of(config);
+    parts.plane.exempt(&settings.exemptions(parts, &[]));
     let members = reach::known_members(&context.coordinator.cluster);
     parts.protection.except(&parts.plane, members);
     let policy = parts.policy.load_full();
@@ -400,6 +397,8 @@ fn protect(context: &cluster::MemberContext) {
     parts
         .protection
         .set_policy(&parts.plane, &policy, &parts.log);
+    parts.plane.restrict_fast_path(fast_path_obstacles(&policy));
+    parts.plane.guard(&settings.rules(parts, &[]));
 }
 
 /// Starts the process-wide background tasks.

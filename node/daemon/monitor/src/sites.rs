@@ -115,7 +115,7 @@ fn missing_child<'c>(
         let children = connection
             .children
             .iter()
-            .filter(|child| !child.remote_ts.is_empty() && !connection.is_mesh(child));
+            .filter(|child| !child.is_pass() && !connection.is_mesh(child));
         let mut names = children.map(|child| &child.name);
         let is_tried = connection.can_call_peer()
             && (has_failed || counts.is_some_and(|counts| counts.sas.connecting > 0));

@@ -14,7 +14,7 @@ use evergate_host::{
     packet_path::{Fate, Packet, SampleSettings},
 };
 use evergate_ike::{
-    policy::Policy,
+    policy::{ChildConfig, Policy},
     record::{ChildRecord, ChildState, Record},
 };
 use evergate_member::cluster::MemberContext;
@@ -171,7 +171,7 @@ impl Tracer<'_> {
             return self.step(
                 "selectors",
                 false,
-                "neither address is behind a tunnel: the packet is not protected".into(),
+                "neither address is behind a tunnel for this packet: it is not protected".into(),
             );
         }
         let answer = arrived.answer();
@@ -198,7 +198,8 @@ impl Tracer<'_> {
         if find_sa(self.node, flow).is_some_and(|(_, child)| flow.fits(&child)) {
             return self.settings.devices.first().cloned();
         }
-        let input = self.explainer.route(source);
+        let input = self.clear_way_from(packet);
+        let input = input.or_else(|| self.explainer.route(source));
         if input.is_none() {
             self.step(
                 "route",
@@ -207,6 +208,29 @@ impl Tracer<'_> {
             )?;
         }
         input
+    }
+
+    /// The link of a source that is routed into the tunnel, if such a packet may travel in the
+    /// clear. The leak filter knows that, and shows it by where it sends the answer.
+    fn clear_way_from(&mut self, packet: Packet) -> Option<String> {
+        let connections = self.policy.connections.representatives();
+        let mut children = connections.flat_map(|connection| &connection.children);
+        if !children.any(ChildConfig::is_selective) {
+            return None;
+        }
+        self.explainer.tunnel_towards(packet.source.ip())?;
+        let input = self.explainer.route(packet.destination.ip())?;
+        let input = Some(&input[..]).filter(|name| *name != "lo");
+        let sample = self
+            .host
+            .path()
+            .ok()?
+            .test(&packet.answer(), input)
+            .ok()??;
+        match sample.fate {
+            Fate::Sent(link, _) if self.explainer.tunnel_device(&link).is_none() => Some(link),
+            _ => None,
+        }
     }
 
     /// Returns the interface on which a packet leaves, and the packet as it is then.

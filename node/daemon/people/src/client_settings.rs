@@ -191,10 +191,7 @@ fn describe(
             None => all,
         }
     };
-    let tunnels = connection
-        .children
-        .iter()
-        .filter(|child| !child.remote_ts.is_empty());
+    let tunnels = connection.children.iter().filter(|child| !child.is_pass());
     let child = tunnels.min_by_key(|child| routes.is_some() && networks(child).is_empty());
     let child = child.ok_or_else(|| lacks("child"))?;
     let pools = || connection.pools.iter().filter_map(|name| policy.pool(name));

@@ -16,6 +16,7 @@ mod interned;
 mod lookup;
 mod managed;
 mod nat;
+mod packet_rules;
 mod pools;
 mod principal;
 mod radius;
@@ -391,6 +392,13 @@ pub struct ChildConfig {
     pub local_ts: Vec<SelectorTemplate>,
     /// Remote traffic selectors.
     pub remote_ts: Vec<SelectorTemplate>,
+    /// Whether packets of the remote networks that the selectors do not name follow the host's
+    /// routes. Otherwise they are dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pass_other_traffic: bool,
+    /// Our side of a [pass child](Self::is_pass). If empty, that is any address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pass_from: Vec<SelectorTemplate>,
     /// Tunnel or transport mode.
     pub mode: ChildMode,
     /// Acceptable ESP proposals; never empty.

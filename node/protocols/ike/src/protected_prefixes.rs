@@ -1,32 +1,44 @@
-//! The prefixes a policy protects, and the networks this cuts off or exempts.
+//! The prefixes a policy protects, and the networks this cuts off or exempts. Together with the
+//! [rules](Connection::packet_rules) of selective children, they are the policy for packets.
 
-use crate::policy::{Connection, Policy, Pool, Resources};
-use evergate_model::selector::SelectorTemplate;
+use crate::{
+    policy::{ChildConfig, Connection, Policy, Pool, Resources},
+    record::ChildRecord,
+};
+use evergate_model::{
+    packet_rule::{Local, LocalSide},
+    selector::SelectorTemplate,
+};
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
-/// Returns the networks of the local selectors, and those that are translated into them.
+/// The children without an interface, one of each kind. Their remote selectors mean nothing.
+fn policy_based(connections: &Resources<Connection>) -> impl Iterator<Item = &ChildConfig> {
+    let children = connections.representatives().flat_map(|c| &c.children);
+    children.filter(|child| child.interface.is_none())
+}
+
+/// The networks of a child's local selectors, and those that are translated into them.
+fn local_networks(child: &ChildConfig) -> impl Iterator<Item = IpNet> {
+    let selectors = child.local_ts.iter();
+    let networks = selectors.flat_map(SelectorTemplate::fixed_networks);
+    networks.chain(child.nat.real_networks())
+}
+
+/// Returns our side's networks, and those that pass children exempt as a whole.
 fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
-    let children = policy
-        .connections
-        .representatives()
-        .flat_map(|c| &c.children);
-    let children = children.filter(|c| c.interface.is_none());
-    let real = children.clone().flat_map(|c| c.nat.real_networks());
-    let networks = children.flat_map(|c| &c.local_ts).flat_map(|t| match t {
-        SelectorTemplate::Fixed(ts) => ts.networks(),
-        SelectorTemplate::Dynamic { .. } => Vec::new(),
-    });
-    networks.chain(real).collect()
+    let is_whole = |child: &&ChildConfig| !(child.is_pass() && child.is_selective());
+    let children = policy_based(&policy.connections).filter(is_whole);
+    children.flat_map(local_networks).collect()
 }
 
 /// Returns the networks of the pools that are protected.
 fn pool_networks(policy: &Policy) -> BTreeSet<IpNet> {
     let is_dynamic = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Dynamic { .. });
-    let routes_pools = |c: &Connection| c.routed_selectors().any(is_dynamic);
+    let routes_pools = |c: &Connection| c.remote_selectors(false).any(is_dynamic);
     let representatives = policy.connections.representatives();
     let is_protected = |pool: &&Pool| {
         let mut users = representatives
@@ -40,22 +52,35 @@ fn pool_networks(policy: &Policy) -> BTreeSet<IpNet> {
 }
 
 impl Connection {
-    /// The remote selectors of the children that have no interface.
-    fn routed_selectors(&self) -> impl Iterator<Item = &SelectorTemplate> {
-        let children = self.children.iter().filter(|c| c.interface.is_none());
+    /// The remote selectors of the children that have no interface, and are selective or are not.
+    fn remote_selectors(&self, selective: bool) -> impl Iterator<Item = &SelectorTemplate> {
+        let is_meant =
+            move |c: &&ChildConfig| c.interface.is_none() && c.is_selective() == selective;
+        let children = self.children.iter().filter(is_meant);
         children.flat_map(|child| &child.remote_ts)
     }
 
-    /// The networks that this connection protects, apart from its pools. Without pools, `dynamic`
-    /// is the peer's outer address, if that is known.
+    /// The networks that this connection protects as a whole, apart from its pools.
     pub(crate) fn site_networks(&self) -> Vec<IpNet> {
-        let networks = self.routed_selectors().flat_map(|template| match template {
-            SelectorTemplate::Fixed(ts) => ts.networks(),
-            SelectorTemplate::Dynamic { .. } if self.pools.is_empty() => {
-                self.remote_hosts().map(IpNet::from).collect()
-            }
-            SelectorTemplate::Dynamic { .. } => Vec::new(),
-        });
+        self.networks_of(false)
+    }
+
+    /// The networks of which this connection protects some packets.
+    pub(crate) fn selective_networks(&self) -> Vec<IpNet> {
+        self.networks_of(true)
+    }
+
+    /// Without pools, `dynamic` is the peer's outer address, if that is known.
+    fn networks_of(&self, selective: bool) -> Vec<IpNet> {
+        let networks = self
+            .remote_selectors(selective)
+            .flat_map(|template| match template {
+                SelectorTemplate::Fixed(ts) => ts.networks(),
+                SelectorTemplate::Dynamic { .. } if self.pools.is_empty() => {
+                    self.remote_hosts().map(IpNet::from).collect()
+                }
+                SelectorTemplate::Dynamic { .. } => Vec::new(),
+            });
         networks.collect()
     }
 }
@@ -110,8 +135,48 @@ impl ProtectedPrefixes {
         if self.is_listed(net) {
             return Some(false);
         }
-        (self.own.contains(&net) && self.around(net).any(|wider| self.is_listed(wider)))
+        let is_selective = |net: IpNet| self.connections.protects_a_part_of(net);
+        let is_remote = |wider: IpNet| self.is_listed(wider) || is_selective(wider);
+        (self.own.contains(&net) && !is_selective(net) && self.around(net).any(is_remote))
             .then_some(true)
+    }
+
+    /// Whether some packets of the whole network are protected, if not all.
+    pub fn has_some(&self, net: IpNet) -> bool {
+        let is_protected = |at: IpNet| match self.get(at) {
+            Some(bypass) => Some(!bypass),
+            None => self.connections.protects_a_part_of(at).then_some(true),
+        };
+        self.around(net).find_map(is_protected) == Some(true)
+    }
+
+    /// Whether a Child SA of this connection belongs to a child that lets other traffic pass.
+    pub fn is_selective(&self, connection: &str, sa: &ChildRecord) -> bool {
+        let child = self
+            .connections
+            .get(connection)
+            .and_then(|c| c.child(&sa.name));
+        child.is_some_and(|child| child.pass_other_traffic)
+    }
+
+    /// Our side of all tunnels.
+    pub fn local_side(&self) -> LocalSide {
+        let mut side = LocalSide::default();
+        let mut passed = BTreeSet::new();
+        for child in policy_based(&self.connections) {
+            if child.is_pass() {
+                passed.extend(local_networks(child).filter(|_| !child.is_selective()));
+                continue;
+            }
+            let is_dynamic = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Dynamic { .. });
+            let host = child.local_ts.iter().any(is_dynamic).then_some(Local::Host);
+            let networks = local_networks(child).map(Local::Network);
+            side.destinations.extend(networks.chain(host));
+        }
+        let is_passed = |net: &IpNet| self.around(*net).any(|wider| passed.contains(&wider));
+        let is_exception = |net: &IpNet| self.get(*net) == Some(true) && !is_passed(net);
+        side.exceptions = self.own.iter().copied().filter(is_exception).collect();
+        side
     }
 
     /// The narrowest entry that contains a network, and whether it is an exception.
@@ -131,6 +196,11 @@ impl ProtectedPrefixes {
         let is_own = self.around(net).any(|wider| self.pools.contains(&wider))
             || self.connections.get(connection).is_some_and(is_of_site);
         is_own && self.has(net)
+    }
+
+    /// The connections of the policy.
+    pub fn connections(&self) -> &Resources<Connection> {
+        &self.connections
     }
 
     /// All entries, each with whether it is an exception.
@@ -232,7 +302,7 @@ fn peers_of(connection: &Connection) -> impl Iterator<Item = Ipv4Addr> + use<> {
     })
 }
 
-/// Describes the on-link networks that a policy routes into tunnels. Hosts there, perhaps an
+/// Describes the on-link networks that a policy confines to tunnels. Hosts there, perhaps an
 /// operator's, can no longer reach this host.
 pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     let protected = ProtectedPrefixes::of(policy);
@@ -240,12 +310,30 @@ pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     let is_cut_off = |net: &&IpNet| protected.has(**net) && protected.get(**net).is_none();
     let say = |net: &IpNet| {
         format!(
-            "{net} is on a link of this host, but is reached through tunnels only, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
+            "{net} is on a link of this host, but is reached through tunnels only, and its packets for our side of the tunnels are dropped, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
         )
     };
     let parts = links.iter().filter_map(|link| split_off(policy, *link));
+    let routed = links.iter().filter_map(|link| closed_off(policy, *link));
     let whole = links.iter().filter(is_cut_off).map(say);
-    whole.chain(parts).collect()
+    whole.chain(parts).chain(routed).collect()
+}
+
+/// Describes the first exclusive interface that claims addresses of a link other than its own.
+fn closed_off(policy: &Policy, link: IpNet) -> Option<String> {
+    let mut addresses = policy.interfaces.iter().flat_map(|i| &i.addresses);
+    if addresses.any(|own| link.contains(&own.addr())) {
+        return None;
+    }
+    let mut exclusive = policy.interfaces.iter().filter(|i| i.exclusive);
+    exclusive.find_map(|interface| {
+        let mut networks = interface.routes.iter().chain(&interface.blackholes);
+        let net = networks.find(|net| net.contains(&link) || link.contains(*net))?;
+        Some(format!(
+            "{link} is on a link of this host, but packets to and from {net} are dropped there, because interface {:?} is exclusive: narrow its networks, or set exclusive = false",
+            interface.name
+        ))
+    })
 }
 
 /// Describes the first remote network that is a part of the link to which its own tunnel leads. A
@@ -259,7 +347,8 @@ fn split_off(policy: &Policy, link: IpNet) -> Option<String> {
     policy.connections.overlapping(link).find_map(|connection| {
         let routed = connection.children.iter().filter(|child| {
             let leads_there = networks(&child.local_ts).iter().any(|net| net.contains(&link));
-            let is_by_address = child.interface.is_none() && child.marks.is_none();
+            let is_by_address =
+                child.interface.is_none() && child.marks.is_none() && !child.is_selective();
             leads_there && is_by_address && connection.pools.is_empty() && !connection.is_mesh(child)
         });
         let part = routed.flat_map(|c| networks(&c.remote_ts)).find(is_part)?;

@@ -88,6 +88,8 @@ pub fn child_config() -> ChildConfig {
         headers: HeaderPolicy::default(),
         marks: Marks::default(),
         interface: None,
+        pass_other_traffic: false,
+        pass_from: Vec::new(),
         priority: 0,
         wesp: Wesp::No,
         per_cpu_sas: false,

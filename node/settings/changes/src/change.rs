@@ -1,6 +1,6 @@
 //! A change of the policy, as an entrance hands it to the door.
 
-use evergate_config::{HostBits, PolicyTable, PresentTables};
+use evergate_config::{Ambiguity, PolicyTable, PresentTables};
 use evergate_ike::policy::Policy;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -51,7 +51,7 @@ pub struct Change {
     pub given: Policy,
     /// What a member's file has said beyond these contents. A caller's text is refused for it
     /// while it is parsed.
-    pub host_bits: Vec<HostBits>,
+    pub ambiguities: Vec<Ambiguity>,
     /// The way by which the change comes.
     pub origin: Origin,
     /// The name of the caller.
@@ -79,7 +79,7 @@ impl Change {
             before,
             tables: PresentTables::all(),
             given,
-            host_bits: Vec::new(),
+            ambiguities: Vec::new(),
             origin,
             author: author.to_owned(),
             force: false,

@@ -48,7 +48,7 @@ pub(crate) fn check(
     }
     check_addresses(state, before, after)?;
     let mut added = added_faults(before, after);
-    added.extend(faults::of_host_bits(&change.host_bits, before));
+    added.extend(faults::of_ambiguities(&change.ambiguities, before));
     if let Some(shadowed) = faults::shadowed(before, after).next()
         && let Some(fault) = added.iter_mut().find(|fault| **fault == shadowed)
         && let Some(loss) = effects::loss_without(state, (&change.before, after), EVERYBODY, now)

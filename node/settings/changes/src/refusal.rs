@@ -34,8 +34,8 @@ listed! {
         ServerAddress,
         /// Two entries that lead to one network.
         Overlap,
-        /// A destination of a rule that can be read in two ways.
-        HostBits,
+        /// A setting that can be read in two ways.
+        Ambiguity,
         /// A rule that can match nothing.
         VoidRule,
         /// A rule that the rule `everybody` shadows.

@@ -54,7 +54,13 @@ fn at_door(state: &State, change: Change) -> Result<Admitted, Refused> {
 }
 
 fn effects(before: &str, after: &str) -> Vec<String> {
-    let state = state_with(before);
+    let mut state = state_with(before);
+    apply(
+        &mut state,
+        vec![Command::RaiseFormatVersion(
+            evergate_state::FormatVersion::LATEST,
+        )],
+    );
     let admitted = at_door(&state, document(&state, after, Origin::Edit)).unwrap();
     let effects = admitted.into_review().effects.into_iter();
     effects.map(|effect| effect.text).collect()
@@ -202,6 +208,22 @@ fn networks_that_lose_or_get_protection_are_named() {
         ["packets to 10.99.0.1-10.99.0.254 are routed into tunnels"]
     );
     assert!(effects(&site("a", "10.0.0.0/24", ""), &site("b", "10.0.0.0/24", "")).is_empty());
+}
+
+#[test]
+fn a_change_that_lets_some_packets_pass_says_so() {
+    let with = |remote, passes| site("a", remote, &format!("pass_other_traffic = {passes}"));
+    let (whole, all_ports) = (with("10.0.0.0/24", false), with("10.0.0.0/24", true));
+    let one_port = with("10.0.0.0/24[tcp/80]", true);
+    let ssh = "[connections.a.children.ssh]\nmode = 'pass'\nremote_ts = ['10.0.0.0/24[tcp/22]']";
+    let opened =
+        ["some packets to and from 10.0.0.0/24 lose their protection, and can travel in the clear"];
+    assert_eq!(effects(&whole, &all_ports), opened);
+    assert_eq!(effects(&all_ports, &one_port), opened);
+    assert_eq!(effects(&whole, &format!("{whole}{ssh}")), opened);
+    assert_eq!(effects(&one_port, &all_ports), [""; 0]);
+    let closed = ["packets to 10.0.0.0/24 are routed into tunnels"];
+    assert_eq!(effects(&one_port, &whole), closed);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::{
     schema::{Named, Shape, TableSchema, table},
     sources::INCLUDE,
     tables::{
-        access::{AccessTable, HostBits, QuotaTable},
+        access::{AccessTable, QuotaTable},
         acme::AcmeTable,
         admin::{AdminConfig, AdminTable},
         alerts::AlertsTable,
@@ -164,8 +164,10 @@ pub struct Config {
     pub present_tables: PresentTables,
     /// Settings that are valid but probably unintended, judging by the document alone.
     pub warnings: Vec<Problem>,
-    /// The destinations of rules that are written with host bits. They are among the warnings too.
-    pub host_bits: Vec<HostBits>,
+    /// The settings that can be read in two ways. They are among the warnings too.
+    pub ambiguities: Vec<crate::Ambiguity>,
+    /// The interfaces without the key `exclusive`; see [`Self::keep_exclusive`].
+    pub unstated_exclusive: Vec<String>,
     /// The number of `stored:` references in the document.
     pub reference_count: usize,
     /// Source locations of the document's tables.
@@ -280,7 +282,8 @@ impl Validator<'_> {
             policy,
             present_tables,
             warnings: self.problems,
-            host_bits: self.host_bits,
+            ambiguities: self.ambiguities,
+            unstated_exclusive: self.unstated_exclusive,
             reference_count: self.reference_count,
             locations: TableLocations(self.names.into_iter().map(locate).collect()),
         })

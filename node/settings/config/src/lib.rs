@@ -26,6 +26,7 @@
 //! ```
 
 mod advice;
+mod ambiguity;
 mod bounds;
 pub mod changes;
 mod document;
@@ -54,6 +55,7 @@ mod tree;
 mod validator;
 mod values;
 
+pub use ambiguity::Ambiguity;
 pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
 pub use files::{NamedFiles, certificates_in};
@@ -67,7 +69,6 @@ pub use sources::{IncludedFile, Sources};
 pub use stamps::FileStamps;
 pub use stored::is_reference;
 pub use tables::{
-    access::HostBits,
     admin::AdminConfig,
     algorithms::{ProfileConflict, profile_conflicts},
     authentication::own_ipseckey_records,
@@ -94,6 +95,10 @@ use validator::Validator;
 
 /// The name of an empty file in the state directory, with which a member may found a cluster once.
 pub const FOUNDING_PERMIT: &str = "may-found";
+
+/// The name of an empty file beside the admin socket. It says that the member is leaving its host
+/// for good, and overrides `keep_closed`.
+pub const OPENING_PERMIT: &str = "may-open";
 
 /// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
@@ -277,7 +282,8 @@ fn parse_from(
         bundles: BTreeMap::new(),
         private_files: map.included_paths(),
         has_unusable_key: false,
-        host_bits: Vec::new(),
+        ambiguities: Vec::new(),
+        unstated_exclusive: Vec::new(),
         plane: plane.or_else(|| file.member.as_ref().map(|_| DataplaneTable::default())),
         clustered: file.cluster.is_some(),
         is_of_member: file.member.is_some(),
@@ -285,7 +291,12 @@ fn parse_from(
         problems,
         names: Vec::new(),
     };
-    let config = validator.document(file, present_tables)?;
+    let mut config = validator.document(file, present_tables)?;
+    if let Some(present) = present {
+        let mut policy = std::mem::take(&mut config.policy);
+        config.keep_exclusive(&mut policy, present);
+        config.policy = policy;
+    }
     Ok(Config {
         inherited,
         ..config

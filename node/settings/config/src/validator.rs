@@ -30,7 +30,9 @@ pub(crate) struct Validator<'a> {
     pub(crate) private_files: Vec<PathBuf>,
     /// Whether a private key was refused. Its certificate is then not reported for lacking a key.
     pub(crate) has_unusable_key: bool,
-    pub(crate) host_bits: Vec<crate::HostBits>,
+    pub(crate) ambiguities: Vec<crate::Ambiguity>,
+    /// The interfaces without the key `exclusive`.
+    pub(crate) unstated_exclusive: Vec<String>,
     /// The data plane of the member that the file belongs to.
     pub(crate) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.

@@ -78,17 +78,6 @@ pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: TunQueueRole) ->
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETIFF, &mut request) }).map(|_| ())
 }
 
-/// Lets a TUN device outlive its descriptors. This user becomes the device's owner, since anyone
-/// may attach to a device without an owner.
-pub(crate) fn persist_tun(fd: BorrowedFd<'_>) -> io::Result<()> {
-    let owner = libc::c_ulong::from(nix::unistd::geteuid().as_raw());
-    for (request, value) in [(libc::TUNSETOWNER, owner), (libc::TUNSETPERSIST, 1)] {
-        // SAFETY: both requests take a number and no pointer.
-        check(unsafe { libc::ioctl(fd.as_raw_fd(), request, value) })?;
-    }
-    Ok(())
-}
-
 /// Advertises our offloads to the kernel: checksums, TCP segmentation, and UDP segmentation if
 /// `udp`.
 pub(crate) fn set_tun_offload(fd: BorrowedFd<'_>, udp: bool) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Next-hop lookup: the interface and neighbour that the kernel would use for a packet.
 
 use crate::{netlink::ROUTE_PROTOCOL, route_lookup, rtnl::Rtnl};
-use netlink_packet_core::{NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
     address::{AddressAttribute, AddressMessage},
@@ -302,18 +302,29 @@ impl HopResolver {
         Ok(mac.map(|mac| Hop { device, mac }))
     }
 
-    fn neighbour(&mut self, device: u32, address: IpAddr) -> io::Result<Option<[u8; 6]>> {
-        let question = || {
-            let mut message = NeighbourMessage::default();
-            message.header.family = family(address);
-            message.header.ifindex = device;
-            message.attributes = vec![NeighbourAttribute::Destination(match address {
-                IpAddr::V4(a) => NeighbourAddress::Inet(a),
-                IpAddr::V6(a) => NeighbourAddress::Inet6(a),
-            })];
-            message
+    /// The link address of a neighbour. If the kernel lacks it, it is made to ask.
+    pub(crate) fn resolve(&mut self, device: u32, address: IpAddr) -> Option<[u8; 6]> {
+        let mac = self.neighbour(device, address).ok()?;
+        if mac.is_none() {
+            self.probe(device, address, NLM_F_CREATE);
+        }
+        mac
+    }
+
+    /// Whether the frames of a link have addresses. If that is unknown, they are taken to.
+    pub(crate) fn has_link_addresses(&mut self, device: u32) -> bool {
+        let mut question = LinkMessage::default();
+        question.header.index = device;
+        let answer = self.rtnl.get(RouteNetlinkMessage::GetLink(question));
+        let Ok(Some(RouteNetlinkMessage::NewLink(link))) = answer else {
+            return true;
         };
-        let answer = match self.rtnl.get(RouteNetlinkMessage::GetNeighbour(question())) {
+        link.header.link_layer_type == LinkLayerType::Ether
+    }
+
+    fn neighbour(&mut self, device: u32, address: IpAddr) -> io::Result<Option<[u8; 6]>> {
+        let question = RouteNetlinkMessage::GetNeighbour(neighbour_message(device, address));
+        let answer = match self.rtnl.get(question) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
@@ -321,16 +332,31 @@ impl HopResolver {
             return Ok(None);
         };
         if found.header.state == NeighbourState::Stale {
-            // Mark the entry as used, so that the kernel probes the neighbour. Nothing else would.
-            let mut used = question();
-            used.header.flags = NeighbourFlags::Use;
-            let used = RouteNetlinkMessage::NewNeighbour(used);
-            if let Err(error) = self.rtnl.request(used, NLM_F_REPLACE) {
-                tracing::debug!(%address, %error, "cannot trigger a neighbour probe");
-            }
+            self.probe(device, address, NLM_F_REPLACE);
         }
         Ok(link_address(&found))
     }
+
+    /// Marks an entry as used, so that the kernel probes the neighbour. Nothing else would.
+    fn probe(&mut self, device: u32, address: IpAddr, flags: u16) {
+        let mut used = neighbour_message(device, address);
+        used.header.flags = NeighbourFlags::Use;
+        let used = RouteNetlinkMessage::NewNeighbour(used);
+        if let Err(error) = self.rtnl.request(used, flags) {
+            tracing::debug!(%address, %error, "cannot trigger a neighbour probe");
+        }
+    }
+}
+
+fn neighbour_message(device: u32, address: IpAddr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = family(address);
+    message.header.ifindex = device;
+    message.attributes = vec![NeighbourAttribute::Destination(match address {
+        IpAddr::V4(a) => NeighbourAddress::Inet(a),
+        IpAddr::V6(a) => NeighbourAddress::Inet6(a),
+    })];
+    message
 }
 
 /// A neighbour's link address, if the kernel would send to it.

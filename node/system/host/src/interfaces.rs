@@ -5,14 +5,15 @@
 //! on the devices and by protocol and metric on the routes. The data plane creates the devices
 //! themselves.
 
-mod exclusive_filter;
 mod kernel;
 
 use crate::{HostError, ProtectionConfig, netlink::Netlink, protection::Restored, refused};
-use exclusive_filter::ExclusiveFilter;
 use ipnet::IpNet;
 use kernel::{InterfaceRoute, Kernel};
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 /// The protocol number of our routes, and the origin of our addresses.
 pub(crate) const PROTOCOL: u8 = 183;
@@ -24,6 +25,9 @@ const BLACKHOLE_METRIC: u32 = 4_000_000_000;
 /// A placeholder address for a device that needs no address. On a device without any address, even
 /// a loose reverse path filter drops all incoming packets.
 const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(127, 230, 230, 230);
+
+/// The alias of our devices, before the name of the plane's own.
+const ALIAS: &str = "tunnel of ";
 
 /// The desired state of a tunnel interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,9 +44,27 @@ pub struct InterfaceSpec {
     pub blackholes: Vec<IpNet>,
     /// The routing table for `routes` and `blackholes`.
     pub table: u32,
-    /// Whether packets to `routes` and `blackholes` may leave only through tunnels, regardless of
-    /// the routing tables.
+    /// Whether packets to and from `routes` and `blackholes` may travel only through tunnels,
+    /// regardless of the routing tables.
     pub exclusive: bool,
+}
+
+impl InterfaceSpec {
+    /// The link-local address that OSPFv3 needs, unless `addresses` has one. It is the same on all
+    /// members, so that routes through it survive a takeover. It depends on the other addresses,
+    /// since the far end may be an interface of the same name; without them it could be equal.
+    fn link_local(&self) -> Option<IpNet> {
+        let is_one = |net: &IpNet| matches!(net.addr(), IpAddr::V6(a) if a.is_unicast_link_local());
+        if self.addresses.iter().any(is_one) {
+            return None;
+        }
+        let host = match self.addresses.first()?.addr() {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            IpAddr::V6(address) => address.to_bits() & u128::from(u64::MAX),
+        };
+        let address = Ipv6Addr::from_bits(0xfe80 << 112 | 1 << 63 | host);
+        IpNet::new(address.into(), 64).ok()
+    }
 }
 
 /// Creates the device of this name, or checks and adopts the one that is there.
@@ -52,7 +74,6 @@ pub type Attach<'a> = &'a mut dyn FnMut(&str) -> Result<(), HostError>;
 pub struct Interfaces {
     kernel: Kernel,
     netlink: Netlink,
-    exclusive_filter: ExclusiveFilter,
     /// The alias of the devices that this member created.
     alias: String,
     /// Added to the metrics, to distinguish our routes from those of another member on this host.
@@ -71,8 +92,7 @@ impl Interfaces {
         Ok(Self {
             kernel: Kernel::open().map_err(|e| refused("open netlink socket", e))?,
             netlink: Netlink::open(config)?,
-            exclusive_filter: ExclusiveFilter::new(config),
-            alias: format!("tunnel of {}", config.tun_name),
+            alias: format!("{ALIAS}{}", config.tun_name),
             offset: config.route_table % 1000,
             wanted: None,
             incomplete: false,
@@ -89,7 +109,7 @@ impl Interfaces {
             return Ok(());
         }
         self.wanted = Some(wanted.to_vec());
-        let done = self.reconcile(wanted, attach, true);
+        let done = self.reconcile(wanted, attach);
         if let Err(error) = self.remove_other_devices(wanted) {
             tracing::debug!(%error, "cannot remove former tunnel interfaces");
         }
@@ -100,10 +120,7 @@ impl Interfaces {
     pub fn restore(&mut self, attach: Attach<'_>) -> Restored {
         match self.wanted.clone() {
             Some(wanted) if !wanted.is_empty() || self.incomplete => {
-                let was_gone = self.exclusive_filter.is_gone();
-                let mut done = self.reconcile(&wanted, attach, was_gone || self.incomplete);
-                done.note(Ok(was_gone), "the rules for exclusive interfaces");
-                done
+                self.reconcile(&wanted, attach)
             }
             _ => Restored::default(),
         }
@@ -112,11 +129,6 @@ impl Interfaces {
     /// Whether something has failed, so that [`Self::restore`] is due.
     pub fn is_incomplete(&self) -> bool {
         self.incomplete
-    }
-
-    /// Whether another program has removed the exclusive filter.
-    pub fn is_filter_gone(&mut self) -> bool {
-        self.exclusive_filter.is_gone()
     }
 
     /// Brings up a device that only represents firewall marks, and that no route leads to.
@@ -139,17 +151,8 @@ impl Interfaces {
     }
 
     /// Adds blackholes first and removes routes last, so that there is no gap.
-    fn reconcile(
-        &mut self,
-        wanted: &[InterfaceSpec],
-        attach: Attach<'_>,
-        with_exclusive_filter: bool,
-    ) -> Restored {
+    fn reconcile(&mut self, wanted: &[InterfaceSpec], attach: Attach<'_>) -> Restored {
         let mut done = Restored::default();
-        if with_exclusive_filter && let Err(e) = self.exclusive_filter.set(wanted) {
-            done.failed
-                .push(refused("set the rules for exclusive interfaces", e));
-        }
         let metrics = [METRIC + self.offset, BLACKHOLE_METRIC + self.offset];
         let there = self.kernel.routes(metrics).unwrap_or_else(|e| {
             done.failed.push(refused("list routes", e));
@@ -209,7 +212,8 @@ impl Interfaces {
         let is_new = nix::net::if_::if_nametoindex(name).is_err();
         attach(name)?;
         let link = self.kernel.link(name).map_err(failed)?;
-        if is_new {
+        // The device of the plane may have had another name.
+        if is_new || (link.alias.starts_with(ALIAS) && link.alias != self.alias) {
             self.kernel
                 .set_alias(link.index, &self.alias)
                 .map_err(failed)?;
@@ -219,8 +223,9 @@ impl Interfaces {
             done.back.push(format!("the interface {name}"));
         }
         let there = self.kernel.addresses(link.index).map_err(failed)?;
+        let link_local = spec.link_local();
         for (address, is_ours) in &there {
-            if *is_ours && !spec.addresses.contains(address) {
+            if *is_ours && !spec.addresses.contains(address) && link_local != Some(*address) {
                 self.kernel
                     .remove_address(*address, link.index)
                     .map_err(failed)?;
@@ -232,10 +237,17 @@ impl Interfaces {
             let added = self.kernel.add_address(*address, link.index);
             done.note(added.map_err(|e| refused(&format!("add {what}"), e)), &what);
         }
+        // A host without IPv6 refuses it, and nobody has asked for it.
+        if let Some(Err(error)) = link_local.map(|own| self.kernel.add_address(own, link.index)) {
+            tracing::debug!(interface = name, %error, "the interface has no link-local address");
+        }
         Ok(link.index)
     }
 
-    fn remove_other_devices(&mut self, wanted: &[InterfaceSpec]) -> Result<(), HostError> {
+    pub(crate) fn remove_other_devices(
+        &mut self,
+        wanted: &[InterfaceSpec],
+    ) -> Result<(), HostError> {
         for link in self.kernel.links().map_err(|e| refused("list links", e))? {
             if link.alias == self.alias && wanted.iter().all(|spec| spec.name != link.name) {
                 self.netlink.remove_device(link.index)?;

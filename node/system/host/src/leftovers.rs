@@ -4,8 +4,10 @@
 use crate::{
     Addresses, AddressesConfig, HostError, ProtectionConfig, Reception,
     interfaces::Interfaces,
+    leak_filter::LeakFilter,
     netlink::Netlink,
     nftables::{NftFamily, Nftables, Transaction},
+    other_traffic::remove_sink,
     refused,
 };
 use ipnet::IpNet;
@@ -28,26 +30,54 @@ pub fn remove_leftovers(config: &ProtectionConfig, addresses: &[IpNet]) -> Resul
         return Err(error);
     }
     Interfaces::open(config)?.set(&[], &mut |_| Ok(()))?;
-    Netlink::open(config)?.remove_protection()?;
+    let mut netlink = Netlink::open(config)?;
+    if let Ok(mut leak_filter) = LeakFilter::open(config) {
+        remove_renamed(config, &leak_filter.former_devices())?;
+    }
+    remove_sink(&mut netlink, &config.tun_name)?;
+    netlink.remove_protection()?;
     Reception::remove_leftovers()?;
-    match remove_tables(&config.tun_name) {
+    let is_ours = |table: &str| table == "evergate" || is_of(table, &config.tun_name);
+    match remove_tables(is_ours) {
         Err(e) if lacks_nftables(&e) => Ok(()),
         removed => removed.map_err(|e| refused("remove the tables of nf_tables", e)),
     }
 }
 
-/// Removes the dead-man switch, `evergate`, and the tables `evergate-PURPOSE-DEVICE`.
-fn remove_tables(device: &str) -> io::Result<()> {
-    let is_ours = |table: &&String| {
-        let parts = table
-            .strip_prefix("evergate-")
-            .and_then(|t| t.split_once('-'));
-        *table == "evergate" || parts.is_some_and(|(_, of)| of == device)
-    };
+/// Removes the tables and devices that are named after former tunnel devices of this member. The
+/// interfaces that it still has must have been adopted.
+pub(crate) fn remove_renamed(
+    config: &ProtectionConfig,
+    former: &[String],
+) -> Result<(), HostError> {
+    for device in former {
+        let old = ProtectionConfig {
+            tun_name: device.clone(),
+            ..config.clone()
+        };
+        Interfaces::open(&old)?.remove_other_devices(&[])?;
+        remove_sink(&mut Netlink::open(config)?, device)?;
+        let removed = remove_tables(|table| is_of(table, device));
+        removed.map_err(|e| refused(&format!("remove the tables of {device}"), e))?;
+    }
+    Ok(())
+}
+
+/// Whether a table's name is `evergate-PURPOSE-DEVICE`.
+fn is_of(table: &str, device: &str) -> bool {
+    let parts = table.strip_prefix("evergate-");
+    (parts.and_then(|parts| parts.split_once('-'))).is_some_and(|(_, of)| of == device)
+}
+
+fn remove_tables(is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
     let mut nftables = Nftables::open()?;
     let mut transaction = Transaction::default();
     for family in [NftFamily::Inet, NftFamily::Arp, NftFamily::Netdev] {
-        for table in nftables.tables(family)?.iter().filter(is_ours) {
+        for table in nftables
+            .tables(family)?
+            .iter()
+            .filter(|table| is_ours(table))
+        {
             transaction.remove_table(family, table);
         }
     }

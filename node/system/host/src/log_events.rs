@@ -16,6 +16,11 @@ evergate_catalog::events! {
     /// The kernel refused the rules that clamp the TCP MSS in its data plane.
     /// Remedy: Clamp the MSS in your own firewall, or make sure that path MTU discovery works.
     WARN MssClampFailed = "mss-clamp-failed",
+    /// `rp_filter` of an interface was set to 2: see [settings](service.md#the-system).
+    INFO RpFilterLoosened = "rp-filter-loosened",
+    /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
+    /// Remedy: Set it by hand: see [settings](service.md#the-system).
+    WARN RpFilterFailed = "rp-filter-failed",
     /// At a clean shutdown, all gateway addresses and the dead-man switch were removed.
     INFO SwitchRemoved = "switch-removed",
     /// At shutdown, a gateway address was still on an interface, or this could not be checked, so

@@ -2,7 +2,7 @@
 
 use crate::{
     HostError, ProtectionConfig, refused,
-    routes::{KernelRoute, RouteTarget},
+    routes::{KernelRoute, RouteTarget, SINK_METRIC},
     rtnl::Rtnl,
 };
 use ipnet::IpNet;
@@ -277,6 +277,7 @@ impl Netlink {
             return None;
         }
         let target = match header.kind {
+            RouteType::Unicast if metric >= SINK_METRIC => RouteTarget::Sink(source),
             RouteType::Unicast => RouteTarget::Tun(source),
             RouteType::BlackHole => RouteTarget::Blackhole,
             RouteType::Throw => RouteTarget::Bypass,
@@ -322,7 +323,7 @@ impl Netlink {
         ];
         message.header.scope = RouteScope::Universe;
         message.header.kind = match route.target {
-            RouteTarget::Tun(source) => {
+            RouteTarget::Tun(source) | RouteTarget::Sink(source) => {
                 if ipv4 {
                     message.header.scope = RouteScope::Link;
                 }

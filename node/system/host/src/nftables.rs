@@ -5,6 +5,9 @@ mod counter;
 mod expression;
 mod lasting_table;
 mod maps;
+mod origin;
+mod prefixes;
+mod ranges;
 mod removals;
 mod tables;
 pub(crate) mod trace;
@@ -15,6 +18,9 @@ pub use expression::{Base, Expression, FlowSet, PortRange};
 pub(crate) use lasting_table::has_table;
 pub use lasting_table::remove_lasting_tables;
 pub(crate) use lasting_table::{LastingTable, TablePurpose};
+pub use origin::Origin;
+pub use prefixes::Prefix;
+pub(crate) use ranges::ranges;
 pub(crate) use removals::TableRemovals;
 
 use crate::rtnl;
@@ -37,9 +43,11 @@ const NEW_TABLE: u16 = 0;
 const GET_TABLE: u16 = 1;
 const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
+const DELETE_CHAIN: u16 = 5;
 const NEW_RULE: u16 = 6;
 const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
+const DELETE_SET: u16 = 11;
 const NEW_ELEMENT: u16 = 12;
 const DELETE_ELEMENT: u16 = 14;
 
@@ -150,7 +158,38 @@ impl Nftables {
     /// # Errors
     /// The kernel's error for the first rejected message.
     pub fn commit(&mut self, transaction: Transaction) -> io::Result<()> {
-        let Transaction { messages } = transaction;
+        self.commit_all(&[transaction])
+    }
+
+    /// Commits transactions as one, or else one after the other if they do not fit the socket's
+    /// buffer.
+    pub(crate) fn commit_together(&mut self, all: &[Transaction]) -> io::Result<()> {
+        match self.commit_all(all) {
+            Err(e) if e.raw_os_error() == Some(libc::EMSGSIZE) => {
+                all.chunks(1).try_for_each(|one| self.commit_all(one))
+            }
+            done => done,
+        }
+    }
+
+    /// Checks that the kernel takes a rule, in a table that is `owned` or not. Nothing remains.
+    pub(crate) fn probe(&mut self, owned: bool, rule: &[Expression<'_>]) -> io::Result<()> {
+        let (family, name) = (NftFamily::Inet, "probe-of-evergate");
+        let mut all = Transaction::default();
+        all.replace_table(family, name, owned);
+        all.add_regular_chain(family, name, name);
+        all.add_rule(family, name, name, rule);
+        all.push(
+            family,
+            DELETE_TABLE,
+            0,
+            Attributes::default().string(1, name),
+        );
+        self.commit(all)
+    }
+
+    fn commit_all(&mut self, all: &[Transaction]) -> io::Result<()> {
+        let messages = Vec::from_iter(all.iter().flat_map(|one| &one.messages));
         let Some(last) = messages.len().checked_sub(1) else {
             return Ok(());
         };
@@ -346,6 +385,26 @@ impl<'a> NftReply<'a> {
     }
 }
 
+/// The place of a base chain in an inet table.
+#[derive(Clone, Copy)]
+pub(crate) struct Hook {
+    kind: &'static str,
+    at: (u32, i32),
+}
+
+impl Hook {
+    pub(crate) const fn filter(hook: u32, priority: i32) -> Self {
+        let (kind, at) = ("filter", (hook, priority));
+        Self { kind, at }
+    }
+
+    /// A packet whose mark such a chain changes is routed again.
+    pub(crate) const fn route(hook: u32, priority: i32) -> Self {
+        let (kind, at) = ("route", (hook, priority));
+        Self { kind, at }
+    }
+}
+
 /// A set of changes to apply atomically.
 #[derive(Default)]
 pub struct Transaction {
@@ -425,6 +484,22 @@ impl Transaction {
     /// translate its addresses.
     pub(crate) fn add_nat_chain(&mut self, table: &str, chain: &str, hook: (u32, i32)) {
         self.add_chain_of("nat", NftFamily::Inet, (table, chain), hook, &[]);
+    }
+
+    pub(crate) fn add_base_chain(&mut self, table: &str, chain: &str, hook: Hook) {
+        self.add_chain_of(hook.kind, NftFamily::Inet, (table, chain), hook.at, &[]);
+    }
+
+    /// Removes a chain that nothing jumps to.
+    pub(crate) fn remove_chain(&mut self, family: NftFamily, table: &str, chain: &str) {
+        let body = Attributes::default().string(1, table).string(3, chain);
+        self.push(family, DELETE_CHAIN, 0, body);
+    }
+
+    /// Removes a set that no rule uses.
+    pub(crate) fn remove_set(&mut self, family: NftFamily, table: &str, set: &str) {
+        let body = Attributes::default().string(1, table).string(2, set);
+        self.push(family, DELETE_SET, 0, body);
     }
 
     /// Adds a chain that only jumps lead to.

@@ -3,10 +3,9 @@
 
 use crate::{
     HostError,
-    leak_filter::ranges,
     nftables::{
         ADDRESS_OFFSETS, Base, Expression, LastingTable, NftFamily, NftKeyType, TablePurpose,
-        Transaction, octets,
+        Transaction, octets, ranges,
     },
     refused,
 };

@@ -1,17 +1,16 @@
 //! Installs routes and inner addresses, tracks them, and restores those that other programs remove.
 
+mod device;
+
 pub use crate::protected_prefix::ProtectedPrefix;
+pub use device::TunnelDevice;
 
 use crate::{
-    HostError, ProtectionConfig,
-    leak_filter::LeakFilter,
-    local,
-    netlink::Netlink,
-    refused,
+    HostError, refused,
     routes::{self, Hints, InstalledRoutes, KernelRoute, PrefixPolicy, RouteTarget},
+    rule_set::{RuleChange, RuleSet},
 };
-use evergate_catalog::log;
-use evergate_model::prefix::PrefixMap;
+use evergate_model::{packet_rule::Action, prefix::PrefixMap};
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr, ops::RangeInclusive};
 
@@ -68,88 +67,26 @@ pub trait RouteBackend {
     fn add_missing_rules(&mut self) -> Result<usize, HostError>;
     /// Brings the device up and returns whether it was down.
     fn raise_device(&mut self) -> Result<bool, HostError>;
+    /// Prepares the host for the packets of a prefix that may travel in the clear. Returns the
+    /// source for the host's own packets, within `local` if possible, and whether there is a sink.
+    fn prepare_other_traffic(&mut self, prefix: IpNet, local: &[IpNet]) -> (Option<IpAddr>, bool);
     /// Updates the leak filter, which backs up the routes, for the changed prefixes or for
     /// all.
-    fn leak_filter(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>);
+    fn filter_prefixes(
+        &mut self,
+        changed: Option<&[IpNet]>,
+        all: (&PrefixMap<PrefixPolicy>, &RuleSet),
+    );
+    /// Updates the leak filter for a change of the rules.
+    fn filter_rules(&mut self, change: &RuleChange);
     /// Recreates the leak filter if another program removed it, and returns whether that was the
     /// case.
-    fn restore_leak_filter(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
-        let _ = all;
-        Ok(false)
-    }
-}
-
-/// The real kernel backend, bound to the tunnel device.
-pub struct TunnelDevice {
-    /// The netlink socket.
-    pub netlink: Netlink,
-    /// The device's index.
-    pub index: u32,
-    /// `None` if the leak filter is disabled or unavailable.
-    leak_filter: Option<LeakFilter>,
-    /// The reason why a wanted leak filter is unavailable.
-    lacks_leak_filter: Option<String>,
-}
-
-impl RouteBackend for TunnelDevice {
-    fn add_route(&mut self, route: &KernelRoute) -> io::Result<()> {
-        self.netlink.add_route(route, self.index)
-    }
-
-    fn remove_route(&mut self, route: &KernelRoute) -> io::Result<()> {
-        self.netlink.remove_route(route, self.index)
-    }
-
-    fn add_address(&mut self, address: IpAddr) -> Result<bool, HostError> {
-        let added = self.netlink.add_address(address, self.index);
-        if matches!(added, Ok(true)) {
-            local::changed();
-        }
-        added
-    }
-
-    fn remove_address(&mut self, address: IpAddr) -> Result<(), HostError> {
-        let removed = self.netlink.remove_address(address, self.index);
-        local::changed();
-        removed
-    }
-
-    fn routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
-        self.netlink.own_routes()
-    }
-
-    fn add_missing_rules(&mut self) -> Result<usize, HostError> {
-        self.netlink.add_missing_rules()
-    }
-
-    fn raise_device(&mut self) -> Result<bool, HostError> {
-        self.netlink.raise(self.index)
-    }
-
-    fn leak_filter(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>) {
-        let Some(leak_filter) = &mut self.leak_filter else {
-            return;
-        };
-        let set = match changed {
-            Some(changed) => leak_filter.change(changed, all),
-            None => leak_filter.set(all),
-        };
-        if let Err(error) = set {
-            log!(LeakFilterFailed, %error, "nf_tables refused the rules: only routes prevent cleartext leaks");
-        }
-    }
-
-    fn restore_leak_filter(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
-        let gone = self
-            .leak_filter
-            .as_mut()
-            .and_then(|leak_filter| leak_filter.is_gone().then_some(leak_filter));
-        let Some(leak_filter) = gone else {
-            return Ok(false);
-        };
-        let made = leak_filter.restore(all).map(|()| true);
-        made.map_err(|e| refused("restore the rules for protected packets", e))
-    }
+    fn restore_leak_filter(
+        &mut self,
+        all: (&PrefixMap<PrefixPolicy>, &RuleSet),
+    ) -> Result<bool, HostError>;
+    /// Removes what earlier processes have left and this one has replaced.
+    fn remove_predecessors(&mut self, needs_sink: bool) -> Result<(), HostError>;
 }
 
 /// The protection that we maintain in the kernel.
@@ -157,6 +94,7 @@ pub struct RouteProtection<K = TunnelDevice> {
     kernel: K,
     metric: u32,
     protected: PrefixMap<PrefixPolicy>,
+    rules: RuleSet,
     hints: Hints,
     installed: InstalledRoutes,
     /// The inner addresses that are ours.
@@ -170,93 +108,13 @@ pub struct RouteProtection<K = TunnelDevice> {
     incomplete: bool,
 }
 
-impl RouteProtection {
-    /// Adopts the routes left by an earlier process.
-    ///
-    /// # Errors
-    /// If the routes cannot be listed.
-    pub fn new(
-        mut netlink: Netlink,
-        device: u32,
-        config: &ProtectionConfig,
-    ) -> Result<Self, HostError> {
-        let routes = netlink.own_routes()?;
-        // A rule after the main table's means that other routes should apply, so use no leak
-        // filter.
-        let leak_filter = (config.rule_priority < MAIN_TABLE).then(|| LeakFilter::make(config));
-        let (leak_filter, error) = match leak_filter.transpose() {
-            Ok(leak_filter) => (leak_filter, None),
-            Err(error) => (None, Some(error)),
-        };
-        if let Some(error) = &error {
-            log!(LeakFilterUnavailable, %error, "nf_tables is unavailable: only routes prevent cleartext leaks");
-        }
-        let kernel = TunnelDevice {
-            netlink,
-            index: device,
-            leak_filter,
-            lacks_leak_filter: error.map(|e| e.to_string()),
-        };
-        Ok(Self::over(kernel, routes, METRIC))
-    }
-
-    /// Returns the reason if protection unintentionally relies on routes alone.
-    pub fn leak_filter_failure(&self) -> Option<String> {
-        self.kernel.lacks_leak_filter.clone()
-    }
-
-    /// Whether a change of the routes or of the leak filter has failed, so that [`Self::restore`]
-    /// is due.
-    pub fn is_incomplete(&self) -> bool {
-        let leak_filter = self.kernel.leak_filter.as_ref();
-        self.incomplete || leak_filter.is_some_and(LeakFilter::is_incomplete)
-    }
-
-    /// Whether the leak filter is gone.
-    pub fn is_leak_filter_gone(&mut self) -> bool {
-        self.kernel
-            .leak_filter
-            .as_mut()
-            .is_some_and(LeakFilter::is_gone)
-    }
-
-    /// Removes the leak filter and keeps the routes.
-    fn remove_leak_filter(&mut self) {
-        if let Some(mut leak_filter) = self.kernel.leak_filter.take()
-            && let Err(error) = leak_filter.remove()
-        {
-            tracing::debug!(%error, "cannot remove the rules for protected packets");
-        }
-    }
-
-    /// The device that prefixes are routed to.
-    pub fn device(&mut self) -> &mut TunnelDevice {
-        &mut self.kernel
-    }
-
-    /// The netlink port from which rules and routes are changed.
-    pub fn port(&self) -> u32 {
-        self.kernel.netlink.port()
-    }
-
-    /// Removes all protection: first the routes, then the rules that lead to them.
-    ///
-    /// # Errors
-    /// If the kernel rejects a change.
-    pub fn unprotect_all(&mut self) -> Result<(), HostError> {
-        self.open = true;
-        self.protect(&[])?;
-        self.remove_leak_filter();
-        self.kernel.netlink.remove_rules()
-    }
-}
-
 impl<K: RouteBackend> RouteProtection<K> {
     fn over(kernel: K, left: Vec<KernelRoute>, metric: u32) -> Self {
         Self {
             kernel,
             metric,
             protected: PrefixMap::default(),
+            rules: RuleSet::default(),
             hints: Hints::default(),
             installed: by_place(left),
             addresses: BTreeSet::new(),
@@ -272,9 +130,35 @@ impl<K: RouteBackend> RouteProtection<K> {
     /// If the kernel rejects a change. The accepted changes remain.
     pub fn protect(&mut self, prefixes: &[ProtectedPrefix]) -> Result<(), HostError> {
         self.protected = routes::prefix_policies(prefixes);
-        self.set = true;
-        self.kernel.leak_filter(None, &self.protected);
-        self.apply_all()
+        let is_first = !std::mem::replace(&mut self.set, true);
+        self.filter(None);
+        self.apply_all()?;
+        if is_first {
+            let needs_sink = self.rules.iter().next().is_some();
+            self.kernel.remove_predecessors(needs_sink)?;
+        }
+        Ok(())
+    }
+
+    /// Changes the rules on five fields. The kernel gets none before the first [`Self::protect`].
+    ///
+    /// # Errors
+    /// As [`Self::protect`].
+    pub fn change_rules(&mut self, change: &RuleChange) -> Result<(), HostError> {
+        self.rules.apply(change);
+        self.kernel.filter_rules(change);
+        let mut changed = change.added.iter().chain(&change.removed);
+        let prefixes = changed.clone().map(|rule| rule.remote).collect();
+        match self.set {
+            true if changed.any(|rule| rule.action == Action::Pass) => self.apply_all(),
+            true => self.apply(prefixes),
+            false => Ok(()),
+        }
+    }
+
+    fn filter(&mut self, changed: Option<&[IpNet]>) {
+        let all = (&self.protected, &self.rules);
+        self.kernel.filter_prefixes(changed, all);
     }
 
     /// Adds these prefixes or replaces their policy.
@@ -287,7 +171,7 @@ impl<K: RouteBackend> RouteProtection<K> {
             self.protected.insert(prefix, *policy);
         }
         let changed: Vec<IpNet> = policy.iter().map(|(prefix, _)| prefix).collect();
-        self.kernel.leak_filter(Some(&changed), &self.protected);
+        self.filter(Some(&changed));
         self.apply(changed.into_iter().collect())
     }
 
@@ -300,7 +184,7 @@ impl<K: RouteBackend> RouteProtection<K> {
             self.protected.remove(*prefix);
         }
         let changed: Vec<IpNet> = prefixes.iter().map(IpNet::trunc).collect();
-        self.kernel.leak_filter(Some(&changed), &self.protected);
+        self.filter(Some(&changed));
         self.apply(changed.into_iter().collect())
     }
 
@@ -336,10 +220,11 @@ impl<K: RouteBackend> RouteProtection<K> {
             let around = self.protected.around(*prefix);
             around.chain(self.protected.within(*prefix))
         });
-        let concerned = concerned
+        let mut concerned: BTreeSet<IpNet> = concerned
             .filter(|(_, policy)| **policy == PrefixPolicy::Protect(None))
             .map(|(prefix, _)| prefix)
             .collect();
+        concerned.extend(affected.iter().flat_map(|net| self.rules.overlapping(*net)));
         self.apply(concerned)
     }
 
@@ -351,6 +236,7 @@ impl<K: RouteBackend> RouteProtection<K> {
         }
         let mut prefixes: BTreeSet<IpNet> = self.protected.iter().map(|(p, _)| p).collect();
         if self.set {
+            prefixes.extend(self.rules.networks());
             prefixes.extend(self.installed.keys().map(|(prefix, _)| *prefix));
         }
         self.apply_to(&prefixes)
@@ -370,10 +256,7 @@ impl<K: RouteBackend> RouteProtection<K> {
         let mut result = Ok(());
         let mut stale = Vec::new();
         for &prefix in prefixes {
-            let policy = self.protected.get(prefix);
-            let desired = policy.map_or_else(Vec::new, |policy| {
-                routes::desired(prefix, *policy, &self.hints, self.metric)
-            });
+            let desired = self.desired(prefix);
             for route in &desired {
                 let key = (prefix, route.metric);
                 if self.installed.get(&key) == Some(&route.target) {
@@ -411,19 +294,38 @@ impl<K: RouteBackend> RouteProtection<K> {
         result
     }
 
+    /// The routes that a prefix should have.
+    fn desired(&mut self, prefix: IpNet) -> Vec<KernelRoute> {
+        let whole = self.protected.get(prefix).copied();
+        let of_rules = self
+            .rules
+            .has(prefix)
+            .then_some(PrefixPolicy::Protect(None));
+        let Some(policy) = whole.or(of_rules) else {
+            return Vec::new();
+        };
+        let routes = routes::desired(prefix, policy, &self.hints, self.metric);
+        if policy == PrefixPolicy::Bypass || (whole.is_some() && !self.rules.passes_some_of(prefix))
+        {
+            return routes;
+        }
+        let local = Vec::from_iter(self.rules.sources_for(prefix));
+        let (source, has_sink) = self.kernel.prepare_other_traffic(prefix, &local);
+        routes::desired_with_other_traffic(routes, source, has_sink)
+    }
+
     /// Adds a route. If the host does not currently have its source address, adds it without one.
     fn add(&mut self, route: KernelRoute) -> io::Result<KernelRoute> {
         let Err(error) = self.kernel.add_route(&route) else {
             return Ok(route);
         };
-        let RouteTarget::Tun(Some(source)) = route.target else {
-            return Err(error);
+        let (source, target) = match route.target {
+            RouteTarget::Tun(Some(source)) => (source, RouteTarget::Tun(None)),
+            RouteTarget::Sink(Some(source)) => (source, RouteTarget::Sink(None)),
+            _ => return Err(error),
         };
         tracing::debug!(prefix = %route.prefix, %source, %error, "adding the route without its source address");
-        let plain = KernelRoute {
-            target: RouteTarget::Tun(None),
-            ..route
-        };
+        let plain = KernelRoute { target, ..route };
         self.kernel.add_route(&plain)?;
         Ok(plain)
     }
@@ -440,7 +342,9 @@ impl<K: RouteBackend> RouteProtection<K> {
             rules.map(|n| n > 0),
             "the rule that leads to the protected routes",
         );
-        let leak_filter = self.kernel.restore_leak_filter(&self.protected);
+        let leak_filter = self
+            .kernel
+            .restore_leak_filter((&self.protected, &self.rules));
         restored.note(leak_filter, "the rules for protected packets in nf_tables");
         let device = self.kernel.raise_device();
         restored.deviceless = device.as_ref().is_err_and(is_absent);
@@ -505,6 +409,7 @@ fn by_place(routes: Vec<KernelRoute>) -> InstalledRoutes {
 fn describe(route: &KernelRoute) -> String {
     let kind = match route.target {
         RouteTarget::Tun(_) => "route into the tunnel for",
+        RouteTarget::Sink(_) => "route into the sink for",
         RouteTarget::Blackhole => "blackhole for",
         RouteTarget::Bypass => "bypass for",
     };

@@ -3,6 +3,7 @@
 //! lookup finds the tunnel device, and a strict filter drops the peer's IKE and ESP packets.
 
 use crate::{HostError, RouteLookup, forwarding::set_ipv4, refused, rtnl::Rtnl};
+use evergate_catalog::log;
 use netlink_packet_route::link::InetDevConf;
 use nix::net::if_::if_nametoindex;
 use std::{collections::BTreeSet, fs, net::IpAddr};
@@ -10,12 +11,22 @@ use std::{collections::BTreeSet, fs, net::IpAddr};
 const STRICT: i32 = 1;
 const LOOSE: i32 = 2;
 
-/// Makes the filter loose on the links by which packets with `mark` leave for these peers, where it
-/// is strict. Returns the names of those links.
-///
-/// # Errors
-/// If the kernel refuses.
-pub fn loosen_filters(peers: &[IpAddr], mark: u32) -> Result<Vec<String>, HostError> {
+/// Makes the filter loose on the links by which packets with `mark` leave for these hosts, where it
+/// is strict.
+pub fn let_in(hosts: &[IpAddr], mark: u32) {
+    if hosts.is_empty() {
+        return;
+    }
+    match loosen_filters(hosts, mark) {
+        Ok(links) => links.iter().for_each(|link| {
+            log!(RpFilterLoosened, link, "set rp_filter of {link} to 2: a remote_ts contains hosts that also send outside the tunnel, whose packets a strict filter would drop");
+        }),
+        Err(error) => log!(RpFilterFailed, "{error}"),
+    }
+}
+
+/// Returns the names of the links that were changed.
+fn loosen_filters(peers: &[IpAddr], mark: u32) -> Result<Vec<String>, HostError> {
     let filter = |link: &str| {
         let value = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{link}/rp_filter"));
         value.ok().and_then(|v| v.trim().parse::<i32>().ok())

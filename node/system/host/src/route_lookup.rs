@@ -1,11 +1,29 @@
 //! Route lookups in the kernel.
 
-use crate::rtnl::Rtnl;
+use crate::{netlink::ip, rtnl::Rtnl};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
-    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType},
+    route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType, RouteVia},
 };
-use std::{io, net::IpAddr};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+/// For each family, an address that only a default route leads to (RFC 7600 §4.8, RFC 6666).
+pub(crate) const ELSEWHERE: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
+    IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0)),
+];
+
+/// The route to another host.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Route {
+    pub(crate) device: u32,
+    pub(crate) router: Option<IpAddr>,
+    /// The source of this host's own packets.
+    pub(crate) source: Option<IpAddr>,
+}
 
 /// Looks up routes in the network namespace of the thread that opened it.
 pub struct RouteLookup(Rtnl);
@@ -50,22 +68,47 @@ impl RouteLookup {
     /// Whether unmarked packets to an address may use this device. With multipath routes, the
     /// kernel picks one path per flow.
     pub fn may_take(&mut self, device: &str, from: Option<IpAddr>, to: IpAddr) -> bool {
-        let mut question = route_query(from, to, 0);
+        let wanted = nix::net::if_::if_nametoindex(device);
+        wanted.is_ok_and(|wanted| self.devices(from, to, 0).contains(&wanted))
+    }
+
+    /// The indices of all devices that packets with a mark may take to an address.
+    pub(crate) fn devices(&mut self, from: Option<IpAddr>, to: IpAddr, mark: u32) -> Vec<u32> {
+        let mut question = route_query(from, to, mark);
         if let RouteNetlinkMessage::GetRoute(route) = &mut question {
             // Request the whole route, not only the chosen next hop.
             route.header.flags |= RouteFlags::FibMatch;
         }
-        let Ok(wanted) = nix::net::if_::if_nametoindex(device) else {
-            return false;
-        };
         let Ok(Some(RouteNetlinkMessage::NewRoute(route))) = self.0.get(question) else {
-            return false;
+            return Vec::new();
         };
-        route.attributes.iter().any(|a| match a {
-            RouteAttribute::Oif(index) => *index == wanted,
-            RouteAttribute::MultiPath(hops) => hops.iter().any(|h| h.interface_index == wanted),
-            _ => false,
-        })
+        let devices = route.attributes.iter().flat_map(|a| match a {
+            RouteAttribute::Oif(index) => vec![*index],
+            RouteAttribute::MultiPath(hops) => hops.iter().map(|h| h.interface_index).collect(),
+            _ => Vec::new(),
+        });
+        devices.collect()
+    }
+
+    /// The route of packets with a mark to an address, unless that is this host's.
+    pub(crate) fn route(&mut self, to: IpAddr, mark: u32) -> Option<Route> {
+        let answer = self.0.get(route_query(None, to, mark)).ok()??;
+        let RouteNetlinkMessage::NewRoute(answer) = answer else {
+            return None;
+        };
+        let mut route = Route::default();
+        for attribute in &answer.attributes {
+            match attribute {
+                RouteAttribute::Oif(index) => route.device = *index,
+                RouteAttribute::Gateway(address) => route.router = ip(address),
+                RouteAttribute::Via(RouteVia::Inet6(address)) => {
+                    route.router = Some((*address).into())
+                }
+                RouteAttribute::PrefSource(address) => route.source = ip(address),
+                _ => {}
+            }
+        }
+        (answer.header.kind == RouteType::Unicast).then_some(route)
     }
 }
 

@@ -14,11 +14,16 @@ use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 /// The amount added to a blackhole's metric.
 const BLACKHOLE_METRIC: u32 = 1000;
 
+/// The amount added to the metric of a route into the sink.
+pub(crate) const SINK_METRIC: u32 = 500;
+
 /// The action of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RouteTarget {
     /// Routes into the TUN device, with this source for the host's own packets.
     Tun(Option<IpAddr>),
+    /// Likewise into the sink (see `other_traffic`), which stays when the TUN device is gone.
+    Sink(Option<IpAddr>),
     /// Drops.
     Blackhole,
     /// Continues with the next table (`throw`).
@@ -103,6 +108,28 @@ pub(crate) fn desired(
             ]
         }
     }
+}
+
+/// Returns the routes for a prefix of which some packets may travel in the clear. `source` is for
+/// the host's own packets while no tunnel has a better one.
+pub(crate) fn desired_with_other_traffic(
+    mut routes: Vec<KernelRoute>,
+    source: Option<IpAddr>,
+    has_sink: bool,
+) -> Vec<KernelRoute> {
+    let Some(tun) = routes.last_mut() else {
+        return routes;
+    };
+    if let RouteTarget::Tun(hint) = &mut tun.target {
+        *hint = hint.or(source);
+        let sink = KernelRoute {
+            metric: tun.metric + SINK_METRIC,
+            target: RouteTarget::Sink(source),
+            prefix: tun.prefix,
+        };
+        routes.extend(has_sink.then_some(sink));
+    }
+    routes
 }
 
 /// The tunnels' preferred sources for the host's own packets to their remote sides. Equal hints are

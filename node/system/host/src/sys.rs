@@ -166,6 +166,20 @@ pub(crate) fn create_tun(fd: BorrowedFd<'_>, name: &str) -> io::Result<()> {
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETIFF, &raw mut request) }).map(drop)
 }
 
+/// Lets a TUN device outlive its descriptors. This user becomes the device's owner, since anyone
+/// may attach to a device without an owner.
+///
+/// # Errors
+/// If the kernel refuses.
+pub fn persist_tun(fd: BorrowedFd<'_>) -> io::Result<()> {
+    let owner = libc::c_ulong::from(nix::unistd::geteuid().as_raw());
+    for (request, value) in [(libc::TUNSETOWNER, owner), (libc::TUNSETPERSIST, 1)] {
+        // SAFETY: both requests take a number and no pointer.
+        check(unsafe { libc::ioctl(fd.as_raw_fd(), request, value) })?;
+    }
+    Ok(())
+}
+
 /// Takes a descriptor for a netlink socket.
 pub(crate) fn netlink_socket(fd: OwnedFd) -> netlink_sys::Socket {
     // SAFETY: the descriptor is open, and its ownership passes to the socket.

@@ -185,7 +185,7 @@ impl Document {
             let its = places.filter(|place| place.table == "interfaces" && place.name == *name);
             return Err(its.map(|place| place.blame(&reason)).collect());
         }
-        if !ProtectedPrefixes::of(policy).has(api.into()) {
+        if !ProtectedPrefixes::of(policy).has_some(api.into()) {
             return Ok(());
         }
         let covers = |place: &&Place| {
@@ -210,7 +210,7 @@ impl Document {
                 }
                 _ => {}
             }
-            ProtectedPrefixes::of(&alone).has(api.into())
+            ProtectedPrefixes::of(&alone).has_some(api.into())
         };
         let reason = format!(
             "the entry would route the Kubernetes API server ({api}) into a tunnel, expected \

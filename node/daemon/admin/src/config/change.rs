@@ -71,7 +71,7 @@ impl PolicyCall<'_> {
                 before: Arc::clone(&before),
                 tables: tables.clone(),
                 given: given.clone(),
-                host_bits: Vec::new(),
+                ambiguities: Vec::new(),
                 origin,
                 author: self.call.caller.name.clone(),
                 force: terms.force,

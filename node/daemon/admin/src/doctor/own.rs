@@ -9,6 +9,7 @@ use crate::{
 use evergate_api::walk;
 use evergate_config::review::age;
 use evergate_gateway::clock::calendar;
+use evergate_ike::policy::TunnelInterface;
 use evergate_ike::{
     policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy},
     record::Phase,
@@ -67,6 +68,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         of_api.map(|text| (Severity::Warning, text)).collect(),
     );
     add(Subject::Kernel, leak_filter_failure(node));
+    add(Subject::Network, open_interfaces(&policy));
     add(Subject::Kernel, fast_path_failures(node));
     let unused_dns = node
         .resolver
@@ -102,6 +104,20 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         .await;
     all.extend(found.unwrap_or_default());
     all
+}
+
+/// Notes the interfaces whose networks only routes protect. A private line needs that, so this is
+/// no warning.
+fn open_interfaces(policy: &Policy) -> Vec<(Severity, String)> {
+    let has_networks = |i: &&TunnelInterface| !(i.routes.is_empty() && i.blackholes.is_empty());
+    let open = policy.interfaces.iter().filter(|i| !i.exclusive);
+    let note = |TunnelInterface { name, .. }: &TunnelInterface| {
+        format!(
+            "interface {name:?} has exclusive = false: its networks are accepted in the clear, and reached so if a program changes the routes; turn it on unless a private line leads there"
+        )
+    };
+    let open = open.filter(has_networks);
+    open.map(|one| (Severity::Info, note(one))).collect()
 }
 
 /// Notes the gateways for which `masquerade` of `[dataplane]` has no address that moves. A pod

@@ -74,12 +74,7 @@ impl Tunnel {
         if auth.ppk.as_ref().is_some_and(|ppk| ppk.required) || !connection.pools.is_empty() {
             return Err("settings are not written for pools or ppk_required".into());
         }
-        let tunnels = Vec::from_iter(
-            connection
-                .children
-                .iter()
-                .filter(|c| !c.remote_ts.is_empty()),
-        );
+        let tunnels = Vec::from_iter(connection.children.iter().filter(|c| !c.is_pass()));
         let child = *tunnels.first().ok_or("it has no child")?;
         let mut children = Vec::new();
         for one in &tunnels {

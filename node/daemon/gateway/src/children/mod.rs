@@ -150,7 +150,7 @@ pub(crate) fn install(
     });
     let sa = settings.child_sa(child, &service.gate, &service.replay.activity);
     let parts = &service.parts;
-    let source_hint = protect(service, child);
+    let source_hint = protect(service, connection, child);
     parts.rights.with(parts, child.spi_in, |rights| {
         parts.plane.install(ChildSa {
             source_hint,
@@ -165,15 +165,18 @@ pub(crate) fn install(
 /// Performs the steps that the activation of a preinstalled Child SA has left out. The peer's
 /// traffic does not wait for these steps, because every member protects the networks of all
 /// records.
-pub(crate) fn complete(service: &GatewayService, child: &ChildRecord) {
-    if let (Some(source), Some(plane)) = (protect(service, child), service.parts.plane.standby()) {
+pub(crate) fn complete(service: &GatewayService, connection: &str, child: &ChildRecord) {
+    if let (Some(source), Some(plane)) = (
+        protect(service, connection, child),
+        service.parts.plane.standby(),
+    ) {
         plane.set_source_hint(child.spi_in, source);
     }
 }
 
 /// Protects a Child SA's remote networks for as long as it is installed. Returns the preferred
 /// source for the routes to them.
-fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
+fn protect(service: &GatewayService, connection: &str, child: &ChildRecord) -> Option<IpAddr> {
     // The operator manages the routes into a tunnel interface.
     if child.interface.is_some() {
         return None;
@@ -181,7 +184,7 @@ fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
     service
         .parts
         .protection
-        .hold(&service.parts.plane, child.spi_in, &child.remote_ts);
+        .hold(&service.parts.plane, connection, child);
     source_hint(&child.local_ts)
 }
 

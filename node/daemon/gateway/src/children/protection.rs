@@ -3,8 +3,10 @@
 //! member protects these prefixes, whichever member serves the SAs, because packets for a peer may
 //! be routed through any member.
 //!
-//! A selector that is limited to a protocol or port protects its whole prefix: routes know no
-//! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
+//! A child protects its remote networks as a whole, whatever else its selectors name, unless it
+//! lets other traffic pass. It then has [`rules`] in place of prefixes.
+
+mod rules;
 
 use crate::log::ReplicatedLog;
 use evergate_catalog::log;
@@ -13,12 +15,13 @@ use evergate_host::{interfaces::InterfaceSpec, protection::ProtectedPrefix};
 use evergate_ike::{
     policy::{Policy, TunnelInterface},
     protected_prefixes::ProtectedPrefixes,
-    record::Record,
+    record::{ChildRecord, Record},
 };
 use evergate_model::{SaId, selector::TrafficSelector};
 use evergate_state::State;
 use evergate_sync::Mutex;
 use ipnet::IpNet;
+use rules::RuleTracker;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::IpAddr,
@@ -35,6 +38,7 @@ pub struct PrefixTracker {
 struct TrackerState {
     /// Prefixes from the policy.
     policy: ProtectedPrefixes,
+    rules: RuleTracker,
     /// Host prefixes of members. Never protected, as that would break the cluster.
     members: BTreeSet<IpNet>,
     /// Prefixes of Child SAs in the local data plane, each with our SPI.
@@ -69,34 +73,37 @@ impl PrefixTracker {
         let now = ProtectedPrefixes::of(policy);
         let former = std::mem::replace(&mut inner.policy, now.clone());
         let interfaces: Vec<InterfaceSpec> = policy.interfaces.iter().map(spec).collect();
-        if inner.is_applied
-            && interfaces == inner.interfaces
-            && let Some(change) = former.change_to(&now)
-        {
-            let records = log.read(|state| {
+        let is_small = inner.is_applied && interfaces == inner.interfaces;
+        let change = former.change_to(&now).filter(|_| is_small);
+        let (seen, records) = log.read(|state| match &change {
+            Some(change) => {
                 let all = change.connections.iter().flat_map(|c| state.sas_for(c));
-                Vec::from_iter(all.map(|r| (r.id, Some(Arc::clone(r)))))
-            });
-            let changes = inner.change(&change.prefixes, needs(&now, records));
-            inner.is_applied = apply(plane, changes);
-            apply(plane, inner.update_fixed(log.read(fixed)));
-            return;
+                (
+                    inner.seen,
+                    all.map(|r| (r.id, Some(Arc::clone(r)))).collect(),
+                )
+            }
+            None => (state.changes(), all_records(state)),
+        });
+        // Rules come before prefixes go, and go after prefixes have come.
+        inner.rules.follow_policy(&former, &now);
+        inner.rules.follow_sas(&now, &records, change.is_none());
+        let mut is_applied = inner.rules.add(plane);
+        let released = inner.release_selective(&records);
+        match change {
+            Some(change) => {
+                is_applied &= apply(plane, (Vec::new(), released));
+                is_applied &= apply(plane, inner.change(&change.prefixes, needs(&now, records)));
+                apply(plane, inner.update_fixed(log.read(fixed)));
+            }
+            None => {
+                (inner.begun, inner.seen) = (true, seen);
+                inner.update_all(needs(&now, records));
+                inner.update_fixed(log.read(fixed));
+                is_applied &= inner.protect_all(plane, interfaces);
+            }
         }
-        inner.begun = true;
-        let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
-        inner.seen = seen;
-        inner.update_all(needs(&now, all));
-        inner.update_fixed(log.read(fixed));
-        // A network must stay protected while it moves from an interface to a protected prefix, or
-        // back.
-        let before = std::mem::replace(&mut inner.interfaces, interfaces);
-        let meanwhile = still_closed(&before, &inner.interfaces);
-        let mut is_applied = report(plane.set_interfaces(&meanwhile));
-        is_applied &= report(plane.protect(inner.all()));
-        if meanwhile != inner.interfaces {
-            is_applied &= report(plane.set_interfaces(&inner.interfaces));
-        }
-        inner.is_applied = is_applied;
+        inner.is_applied = inner.rules.remove(plane) && is_applied;
     }
 
     /// Exempts the members' addresses, regardless of policy and SAs.
@@ -129,12 +136,18 @@ impl PrefixTracker {
             (state.changes(), news.ok_or_else(|| all_records(state)))
         });
         inner.seen = now;
-        let needs = |records| needs(&inner.policy, records);
-        let changes = match news.map(needs).map_err(needs) {
-            Ok(news) => inner.update(news),
-            Err(all) => inner.update_all(all),
+        let is_all = news.is_err();
+        let (Ok(records) | Err(records)) = news;
+        let TrackerState { rules, policy, .. } = &mut *inner;
+        rules.follow_sas(policy, &records, is_all);
+        rules.add(plane);
+        let needs = needs(policy, records);
+        let changes = match is_all {
+            true => inner.update_all(needs),
+            false => inner.update(needs),
         };
         apply(plane, changes);
+        inner.rules.remove(plane);
         let known = inner.fixed.0;
         if let Some(now) = log.read(|state| (state.fixed_digest() != known).then(|| fixed(state))) {
             apply(plane, inner.update_fixed(now));
@@ -142,14 +155,12 @@ impl PrefixTracker {
     }
 
     /// Protects a Child SA's remote prefixes for its lifetime, where the policy does not.
-    pub(crate) fn hold(
-        &self,
-        plane: &Arc<dyn DataPlane>,
-        spi_in: u32,
-        remote_ts: &[TrafficSelector],
-    ) {
+    pub(crate) fn hold(&self, plane: &Arc<dyn DataPlane>, connection: &str, child: &ChildRecord) {
         let mut inner = self.inner.lock();
-        let more = inner.hold(spi_in, remote_ts);
+        if inner.policy.is_selective(connection, child) {
+            return;
+        }
+        let more = inner.hold(child.spi_in, &child.remote_ts);
         if !more.is_empty() {
             report(plane.protect_more(&more));
         }
@@ -228,7 +239,10 @@ fn all_records(state: &State) -> Records {
 /// policy allowed. Another connection may cover them, and a change of that must not open them.
 fn needs(policy: &ProtectedPrefixes, records: Records) -> Needs {
     let of = |record: Arc<Record>| {
-        let ours_to_route = record.children().iter().filter(|c| c.interface.is_none());
+        let is_whole = |child: &&ChildRecord| {
+            child.interface.is_none() && !policy.is_selective(&record.connection, child)
+        };
+        let ours_to_route = record.children().iter().filter(is_whole);
         let selectors = ours_to_route.flat_map(|c| &c.remote_ts);
         let all = selectors.flat_map(TrafficSelector::networks);
         all.filter(|net| !policy.has_for(&record.connection, *net))
@@ -249,6 +263,36 @@ struct Released {
 }
 
 impl TrackerState {
+    /// Gives the data plane all prefixes and these interfaces. Returns whether it has accepted
+    /// them.
+    fn protect_all(&mut self, plane: &Arc<dyn DataPlane>, interfaces: Vec<InterfaceSpec>) -> bool {
+        // A network must stay protected while it moves from an interface to a protected prefix, or
+        // back.
+        let before = std::mem::replace(&mut self.interfaces, interfaces);
+        let meanwhile = still_closed(&before, &self.interfaces);
+        let mut is_applied = report(plane.set_interfaces(&meanwhile));
+        is_applied &= report(plane.protect(self.all()));
+        if meanwhile != self.interfaces {
+            is_applied &= report(plane.set_interfaces(&self.interfaces));
+        }
+        is_applied
+    }
+
+    /// Releases the prefixes of the local Child SAs whose children now let other traffic pass.
+    fn release_selective(&mut self, records: &Records) -> Released {
+        let mut released = Released::default();
+        for record in records.iter().filter_map(|(_, record)| record.as_ref()) {
+            for child in record.children() {
+                if self.policy.is_selective(&record.connection, child) {
+                    let more = self.release(child.spi_in);
+                    released.again.extend(more.again);
+                    released.gone.extend(more.gone);
+                }
+            }
+        }
+        released
+    }
+
     /// Whether the policy protects a prefix.
     fn covered(&self, net: &IpNet) -> bool {
         self.policy.has(*net)

@@ -90,8 +90,10 @@ impl Worker {
     /// remaining SAs.
     pub(super) fn finish_resuming(&mut self) {
         let incomplete = std::mem::take(&mut self.inherited.incomplete);
-        for child in incomplete.iter().flat_map(|record| record.children()) {
-            children::complete(&self.service, child);
+        for record in &incomplete {
+            for child in record.children() {
+                children::complete(&self.service, &record.connection, child);
+            }
         }
         let records = std::mem::take(&mut self.inherited.records);
         let count = u32::try_from(records.len()).unwrap_or(u32::MAX);

@@ -81,8 +81,7 @@ pub(super) fn protected(policy: &Policy) -> Vec<IpNet> {
         .connections
         .representatives()
         .flat_map(|c| &c.children);
-    // Children without remote selectors are exceptions.
-    for child in children.filter(|child| !child.remote_ts.is_empty()) {
+    for child in children.filter(|child| !child.is_pass()) {
         all.extend(
             child
                 .local_ts

@@ -133,6 +133,11 @@ impl<'a> Explainer<'a> {
                     _ => Outcome::Passed,
                 }
             }
+            Fate::Dropped(place, _) if is_leak_filter(place) && place.chain == "cleartext" => {
+                let what =
+                    "has arrived in the clear, and is dropped because it belongs in a tunnel";
+                Outcome::Denied(loss(what.into(), ""))
+            }
             Fate::Dropped(place, _) if is_leak_filter(place) => Outcome::Lost(loss(
                 "is routed past the tunnel, and dropped so that it does not leak".into(),
                 REPAIR_ROUTES,

@@ -255,6 +255,12 @@ impl Resources<Connection> {
         found.any(|connection| connection.site_networks().contains(&net))
     }
 
+    /// The same for the [`Connection::selective_networks`].
+    pub(crate) fn protects_a_part_of(&self, net: IpNet) -> bool {
+        let mut found = self.with_any(vec![Key::Reaching(None, net).digest()]);
+        found.any(|connection| connection.selective_networks().contains(&net))
+    }
+
     /// The prefix lengths of all remote networks of one family.
     pub(crate) fn remote_lengths(&self, is_ipv4: bool) -> impl Iterator<Item = u8> {
         let lengths = self.groups(Key::ReachedLengths { is_ipv4 }.digest());

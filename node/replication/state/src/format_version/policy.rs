@@ -140,7 +140,7 @@ structs! {
         local_ts remote_ts mode esp_proposals wesp rekey_time life_time is_life_time_strict
         rand_time bytes packets inactivity start_action close_action dpd_action replay_window
         headers marks interface nat = "" priority per_cpu_sas max_per_cpu_sas hw_offload updown
-    };
+    } since THIRD { pass_other_traffic pass_from = "local_ts" };
     ChildNat { snat netmap };
     EspProposal { encryption integrity groups additional esn responder_only };
     Volume { rekey life rand };

@@ -2,10 +2,13 @@
 
 use super::effect;
 use evergate_ike::{
-    policy::{Policy, Pool},
+    policy::{Connection, Difference, Policy, Pool},
     protected_prefixes::ProtectedPrefixes,
 };
-use evergate_model::selector::{SelectorTemplate, TrafficSelector};
+use evergate_model::{
+    packet_rule::{Action, PacketRule},
+    selector::{SelectorTemplate, TrafficSelector},
+};
 use evergate_proto::admin::{PolicyEffect, PolicyEffectKind};
 use ipnet::IpNet;
 use std::{
@@ -30,10 +33,41 @@ impl Protection {
         }
     }
 
-    fn has(&self, net: IpNet) -> bool {
+    fn extent(&self, net: IpNet) -> Extent {
         let mut around = std::iter::successors(Some(net), IpNet::supernet);
-        self.prefixes.has(net) || around.any(|wider| self.routed.contains(&wider))
+        if self.prefixes.has(net) || around.any(|wider| self.routed.contains(&wider)) {
+            Extent::All
+        } else if self.prefixes.has_some(net) {
+            Extent::Selected
+        } else {
+            Extent::Nothing
+        }
     }
+}
+
+/// The packets of a network that are protected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Nothing,
+    /// Those that the selectors of a child name.
+    Selected,
+    All,
+}
+
+/// The networks of which some packets lose their protection by a change of the connections' rules:
+/// a rule that protected them is gone, or a new one lets them pass.
+fn opened_by_rules(connections: &Difference<'_, Connection>) -> BTreeSet<IpNet> {
+    let [old, new] = [&connections.old, &connections.new]
+        .map(|all| BTreeSet::from_iter(all.iter().flat_map(|c| c.packet_rules())));
+    let lacks = |all: &BTreeSet<PacketRule>, rule: &PacketRule| {
+        !all.iter()
+            .any(|wide| wide.action == rule.action && wide.contains(rule))
+    };
+    let gone = old.difference(&new);
+    let gone = gone.filter(|rule| rule.action == Action::Protect && lacks(&new, rule));
+    let passing = new.difference(&old);
+    let passing = passing.filter(|rule| rule.action == Action::Pass && lacks(&old, rule));
+    gone.chain(passing).map(|rule| rule.remote).collect()
 }
 
 /// The networks as text. A pool's range is named as one, since it can take a dozen prefixes.
@@ -77,15 +111,32 @@ pub(super) fn effects(
     let of_pools = BTreeSet::from_iter(pools.flat_map(Pool::networks));
     candidates.extend(of_pools.iter().flat_map(|net| pieces(*net, &of_pools)));
     candidates.extend(former.routed.symmetric_difference(&coming.routed));
-    candidates.retain(|net| former.has(*net) != coming.has(*net));
-    let (captured, unprotected): (BTreeSet<IpNet>, _) =
-        candidates.into_iter().partition(|net| coming.has(*net));
+    let [mut captured, mut unprotected] = [(); 2].map(|()| BTreeSet::new());
+    let mut opened = opened_by_rules(&connections);
+    for net in candidates {
+        match (former.extent(net), coming.extent(net)) {
+            (Extent::All, Extent::Selected) => opened.insert(net),
+            (Extent::All | Extent::Selected, Extent::Nothing) => unprotected.insert(net),
+            (Extent::Nothing, Extent::Selected) => captured.insert(net),
+            (Extent::Nothing | Extent::Selected, Extent::All) => {
+                opened.remove(&net);
+                captured.insert(net)
+            }
+            _ => false,
+        };
+    }
+    let opened = named(&opened - &unprotected, before);
     let (captured, unprotected) = (named(captured, after), named(unprotected, before));
+    let opened = effect(PolicyEffectKind::Unprotected, &opened, |list| {
+        format!(
+            "some packets to and from {list} lose their protection, and can travel in the clear"
+        )
+    });
     let unprotected = effect(PolicyEffectKind::Unprotected, &unprotected, |list| {
         format!("packets to {list} lose their protection, and can leave in the clear")
     });
     let captured = effect(PolicyEffectKind::Captured, &captured, |list| {
         format!("packets to {list} are routed into tunnels")
     });
-    unprotected.into_iter().chain(captured)
+    unprotected.into_iter().chain(opened).chain(captured)
 }

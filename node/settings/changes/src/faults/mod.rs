@@ -11,7 +11,7 @@ mod rules;
 pub(crate) use rules::{partly_shadowed, shadowed};
 
 use crate::Guard;
-use evergate_config::{Config, HostBits, PolicyTable, Problem, edit::FieldError};
+use evergate_config::{Ambiguity, Config, PolicyTable, Problem, edit::FieldError};
 use evergate_ike::policy::Policy;
 
 evergate_catalog::limits! {
@@ -81,16 +81,17 @@ pub fn faults_of(policy: &Policy) -> Vec<Fault> {
 /// The first faults of a file.
 pub fn faults_of_file(config: &Config) -> Vec<Fault> {
     let mut all = faults_of(&config.policy);
-    all.extend(of_host_bits(&config.host_bits, &Policy::default()));
+    all.extend(of_ambiguities(&config.ambiguities, &Policy::default()));
     all
 }
 
-/// The destinations with host bits that a policy does not have yet.
-pub(crate) fn of_host_bits(all: &[HostBits], before: &Policy) -> Vec<Fault> {
+/// The ambiguous settings that a policy does not have yet.
+pub(crate) fn of_ambiguities(all: &[Ambiguity], before: &Policy) -> Vec<Fault> {
     let new = all.iter().filter(|found| found.is_new_to(before));
-    let fault = |HostBits { rule, text, .. }: &HostBits| {
-        let text = format!("rule {rule:?}: {text}");
-        Fault::new(Guard::HostBits, PolicyTable::Access, rule, &[], text)
+    let fault = |found: &Ambiguity| {
+        let (table, kind) = found.table();
+        let text = format!("{kind} {:?}: {}", found.name, found.text);
+        Fault::new(Guard::Ambiguity, table, &found.name, &[], text)
     };
     new.take(MAX_FAULTS).map(fault).collect()
 }

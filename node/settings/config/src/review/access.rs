@@ -210,7 +210,7 @@ fn uncarried<'a>(rule: &'a AccessRule, ruled: &[&Connection]) -> Option<&'a Traf
     rule.to.iter().chain(&rule.from).find(|to| {
         let children = ruled.iter().flat_map(|connection| &connection.children);
         // A child without remote selectors bypasses the tunnels.
-        let tunnels = children.filter(|child| !child.remote_ts.is_empty());
+        let tunnels = children.filter(|child| !child.is_pass());
         !tunnels
             .flat_map(|child| &child.local_ts)
             .any(|ts| match ts {

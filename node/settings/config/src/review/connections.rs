@@ -199,7 +199,7 @@ fn impersonation_risk(connection: &Connection, policy: &Policy) -> Option<String
 
 fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, String)> {
     let mut all = Vec::new();
-    if child.remote_ts.is_empty() {
+    if child.is_pass() {
         return all; // an exception
     }
     let name = format!("child {:?} of connection {:?}", child.name, connection.name);

@@ -11,9 +11,8 @@ use std::collections::{HashMap, HashSet};
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let keys = SecretOwners::of(&policy.secrets);
     // A connection that only holds bypasses is not meant for any peer.
-    let is_for_peers = |c: &&Connection| {
-        c.children.is_empty() || c.children.iter().any(|child| !child.remote_ts.is_empty())
-    };
+    let is_for_peers =
+        |c: &&Connection| c.children.is_empty() || c.children.iter().any(|child| !child.is_pass());
     let lacking = policy.connections.iter().filter(is_for_peers);
     let lacking = lacking.filter(|c| !keys.are_for(c));
     let mut all: Vec<Concern> = lacking

@@ -3,7 +3,7 @@
 
 use super::child::iptfs::Bandwidth;
 use crate::{
-    Severity,
+    ambiguity::{Ambiguity, AmbiguousSetting},
     exporter::Exporter,
     schema::{Named, Shape, Textual, items, table, unplaced},
     validator::Validator,
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use evergate_ike::policy::{
-    AccessRule, Audience, ChildConfig, ChildMode, Connection, Policy, Quota, Source, StartAction,
+    AccessRule, Audience, ChildConfig, ChildMode, Connection, Quota, Source, StartAction,
 };
 use evergate_model::{
     UnixMillis,
@@ -247,28 +247,6 @@ fn obstacle(child: &ChildConfig) -> Option<&'static str> {
         .find_map(|(applies, why)| applies.then_some(why))
 }
 
-/// A destination of a rule that is written with host bits. The policy has only its network.
-#[derive(Clone, Debug)]
-pub struct HostBits {
-    /// The name of the rule.
-    pub rule: String,
-    selector: TrafficSelector,
-    /// Both readings.
-    pub text: String,
-}
-
-impl HostBits {
-    /// Whether the rule lacks this destination in a policy.
-    pub fn is_new_to(&self, policy: &Policy) -> bool {
-        let mut same = policy
-            .access
-            .rules
-            .iter()
-            .filter(|old| old.name == self.rule);
-        !same.any(|old| old.to.contains(&self.selector) || old.from.contains(&self.selector))
-    }
-}
-
 impl Validator<'_> {
     pub(crate) fn access_rules(&mut self, tables: Named<AccessTable>) -> Vec<AccessRule> {
         self.at_most(&tables, MAX_ACCESS_RULES, "access");
@@ -296,7 +274,7 @@ impl Validator<'_> {
     }
 
     /// Notes each host that is written with the prefix of its network, which would open all of
-    /// that. It is an error if the policy in force is known, and lacks that destination.
+    /// that.
     fn destinations(&mut self, rule: &str, all: Vec<Spanned<Destination>>) -> Vec<TrafficSelector> {
         for destination in &all {
             let Destination {
@@ -307,20 +285,14 @@ impl Validator<'_> {
                 continue;
             };
             let (host, network) = (net.addr(), net.trunc());
-            let what = format!(
-                "{net} can be read in two ways, expected {host} for that host, or {network} for its whole network"
-            );
-            let found = HostBits {
-                rule: rule.to_owned(),
-                selector: *selector,
-                text: what.clone(),
+            let found = Ambiguity {
+                name: rule.to_owned(),
+                setting: AmbiguousSetting::HostBits(*selector),
+                text: format!(
+                    "{net} can be read in two ways, expected {host} for that host, or {network} for its whole network"
+                ),
             };
-            let severity = match self.present {
-                Some(present) if found.is_new_to(present) => Severity::Error,
-                _ => Severity::Warning,
-            };
-            self.problem(destination.span(), severity, what);
-            self.host_bits.push(found);
+            self.ambiguous(destination.span(), found);
         }
         all.into_iter()
             .map(|one| one.into_inner().selector)

@@ -2,7 +2,7 @@
 
 use super::{
     authentication::{KnownCredentials, LocalTable, RemoteTable},
-    child::{ChildTable, Reach},
+    child::{ChildTable, Parent, Reach},
 };
 use crate::{
     Severity,
@@ -377,6 +377,7 @@ impl Validator<'_> {
         let (over_time, rand_time) = self.ike_margins("time", due, c.over_time, c.rand_time);
         let (remote_addrs, remote_names) = split_remotes(c.remote_addrs);
         let reach = Reach::of(&remote_addrs, &remote_names, c.remote_port);
+        let has_pools = !c.pools.is_empty();
         let connection = Connection {
             name: name.get_ref().clone(),
             bytes: self.ike_volume(
@@ -393,7 +394,7 @@ impl Validator<'_> {
                 c.over_packets,
                 c.rand_packets,
             ),
-            children: self.children(name, c.children, reach),
+            children: self.children(Parent { name, has_pools }, c.children, reach),
             max_devices: c
                 .max_devices
                 .unwrap_or(default_devices(&auth, &c.pools, c.unique)),

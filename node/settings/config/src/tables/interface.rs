@@ -2,11 +2,12 @@
 
 use super::dataplane::{MAX_DEVICE_NAME, MTU, is_device};
 use crate::{
+    Config,
     exporter::Exporter,
     schema::{Named, numbers, table},
     validator::Validator,
 };
-use evergate_ike::policy::TunnelInterface;
+use evergate_ike::policy::{Policy, TunnelInterface};
 use evergate_model::InterfaceId;
 use ipnet::IpNet;
 use toml::Spanned;
@@ -15,6 +16,9 @@ evergate_catalog::limits! {
     /// Tunnel interfaces. Each takes a file descriptor.
     const MAX_INTERFACES: usize = 512;
 }
+
+/// The kernel's main routing table.
+const MAIN_TABLE: u32 = 254;
 
 table! {
     /// `[interfaces.NAME]`: the device of route-based tunnels.
@@ -31,12 +35,14 @@ table! {
         /// Networks that are dropped while there is no other route to them, also after a kill.
         blackholes: Vec<IpNet>,
         /// The routing table for `routes` and `blackholes`. 254 is the main table.
-        #[default(254)]
+        #[default(MAIN_TABLE)]
         #[range(numbers(1..=u32::MAX))]
         table: u32,
-        /// Packets to `routes` and `blackholes` leave only through tunnels, [whatever the routing
-        /// tables say](route-based.md#what-stays-and-what-leaks). Needs nf_tables.
-        exclusive: bool,
+        /// Packets to and from `routes` and `blackholes` travel only through tunnels, [whatever the
+        /// routing tables say](route-based.md#what-stays-and-what-leaks). Turn it off if a private
+        /// line leads to the same networks. Without the key, an existing interface keeps its value.
+        #[absent("true, except with a default route or another `table`")]
+        exclusive: Option<bool>,
     }
 }
 
@@ -52,17 +58,22 @@ impl Validator<'_> {
                 break;
             }
             let networks = |all: Vec<IpNet>| all.iter().map(IpNet::trunc).collect();
-            let interface = TunnelInterface {
+            let mut interface = TunnelInterface {
                 name: name.get_ref().clone(),
                 addresses: table.addresses,
                 mtu: table.mtu,
                 routes: networks(table.routes),
                 blackholes: networks(table.blackholes),
                 table: table.table,
-                exclusive: table.exclusive,
+                exclusive: false,
             };
-            let mut networks = interface.routes.iter().chain(&interface.blackholes);
-            if interface.exclusive && networks.any(|net| net.prefix_len() == 0) {
+            interface.exclusive = table
+                .exclusive
+                .unwrap_or(is_exclusive_by_default(&interface));
+            if table.exclusive.is_none() {
+                self.unstated_exclusive.push(interface.name.clone());
+            }
+            if interface.exclusive && has_default_route(&interface) {
                 let what = "with exclusive, a default route would cut this host off from its own links, expected narrower networks";
                 self.error(name.span(), what);
             }
@@ -76,6 +87,11 @@ impl Validator<'_> {
     }
 
     fn bad_name(&self, name: &str) -> Option<String> {
+        if ["all", "default"].contains(&name) {
+            return Some(format!(
+                "the kernel reserves the name {name:?}, expected another"
+            ));
+        }
         // The kernel would take a percent sign for a pattern.
         if !is_device(name) || name.contains('%') {
             return Some(format!(
@@ -96,6 +112,33 @@ impl Validator<'_> {
             self.error(name.span(), what);
         }
         name.into_inner()
+    }
+}
+
+fn has_default_route(interface: &TunnelInterface) -> bool {
+    let mut networks = interface.routes.iter().chain(&interface.blackholes);
+    networks.any(|net| net.prefix_len() == 0)
+}
+
+/// Which packets another table gets is up to the operator's rules.
+pub(crate) fn is_exclusive_by_default(interface: &TunnelInterface) -> bool {
+    interface.table == MAIN_TABLE && !has_default_route(interface)
+}
+
+impl Config {
+    /// Leaves `exclusive` off where the `present` policy has it off, and this document does not
+    /// name it: the interface may have a private line beside it.
+    pub fn keep_exclusive(&self, policy: &mut Policy, present: &Policy) {
+        for interface in &mut policy.interfaces {
+            let was_open = |old: &TunnelInterface| {
+                old.name == interface.name && !old.exclusive && is_exclusive_by_default(old)
+            };
+            if self.unstated_exclusive.contains(&interface.name)
+                && present.interfaces.iter().any(was_open)
+            {
+                interface.exclusive = false;
+            }
+        }
     }
 }
 
@@ -131,7 +174,8 @@ impl Exporter<'_> {
             routes,
             blackholes,
             table,
-            exclusive,
+            // Always written, so that the entry means the same in any cluster.
+            exclusive: Some(exclusive),
         }
     }
 }
@@ -140,6 +184,27 @@ impl Exporter<'_> {
 mod tests {
     use crate::parse;
     use std::path::Path;
+
+    #[test]
+    fn a_new_interface_is_exclusive_and_an_open_one_stays_open() {
+        let read = |more: &str| {
+            let text = format!("[interfaces.a]\nroutes = ['10.7.0.0/16']\n{more}");
+            parse(&text, Path::new(".")).unwrap()
+        };
+        let is_exclusive = |more: &str| read(more).policy.interfaces[0].exclusive;
+        assert!(is_exclusive(""));
+        assert!(!is_exclusive("table = 7") && !is_exclusive("blackholes = ['::/0']"));
+        for (present, given, expected) in [
+            ("exclusive = false", "", false),
+            ("exclusive = false", "exclusive = true", true),
+            ("table = 7", "", true),
+        ] {
+            let config = read(given);
+            let mut policy = config.policy.clone();
+            config.keep_exclusive(&mut policy, &read(present).policy);
+            assert_eq!(policy.interfaces[0].exclusive, expected, "{present}");
+        }
+    }
 
     #[test]
     fn what_cannot_work_is_refused() {
@@ -154,6 +219,7 @@ mod tests {
                 "narrower networks",
             ),
             ("[interfaces.evergate0]", "is the device of [dataplane]"),
+            ("[interfaces.all]", "the kernel reserves the name"),
             ("[interfaces.a]\nmtu = 1000", "mtu is out of range"),
             (
                 "[connections.c.children.x]\ninterface = 'a'",

@@ -121,3 +121,56 @@ fn the_peers_inside_protected_networks_follow_each_change() {
         assert_eq!(format!("{:?}", peers.addresses()), expected);
     }
 }
+
+#[test]
+fn a_selective_child_has_rules_in_place_of_prefixes() {
+    let p = policy(
+        "[connections.a]
+        children.x = { local_ts = ['10.1.0.0/16'], remote_ts = ['0.0.0.0/0'], pass_other_traffic = true }
+        children.y = { local_ts = ['10.3.0.0/16'], remote_ts = ['10.2.0.0/16'] }
+        children.lan = { mode = 'pass', remote_ts = ['10.3.0.0/16'] }
+        children.ssh = { mode = 'pass', remote_ts = ['10.2.0.0/24[tcp/22]'] }",
+    );
+    assert_eq!(shown(&p), ["!10.1.0.0/16", "10.2.0.0/16", "!10.3.0.0/16"]);
+    let rules = p.connections[0].packet_rules().into_iter();
+    let rules = rules.map(|rule| format!("{:?} {}", rule.action, rule.remote));
+    assert_eq!(
+        Vec::from_iter(rules),
+        ["Protect 0.0.0.0/0", "Pass 10.2.0.0/24"]
+    );
+    let side = ProtectedPrefixes::of(&p).local_side();
+    assert_eq!(side.destinations.len(), 2);
+    assert_eq!(side.exceptions, ["10.1.0.0/16".parse().unwrap()].into());
+}
+
+#[test]
+fn other_traffic_must_be_decided_only_where_there_is_any() {
+    let said = |connection: &str, child: &str| {
+        let text = format!(
+            "[interfaces.i]\n[pools.p]\naddrs = '10.9.0.0/24'\n[connections.a]\n{connection}
+            [connections.a.children.x]\nlocal_ts = ['10.1.0.1[tcp/443]']\n{child}"
+        );
+        match parse(&text, Path::new(".")) {
+            Ok(config) => format!("{} ambiguous", config.ambiguities.len()),
+            Err(problems) => problems[0].message.clone(),
+        }
+    };
+    assert_eq!(said("", ""), "1 ambiguous");
+    assert_eq!(said("", "pass_other_traffic = false"), "0 ambiguous");
+    let pass = "mode = 'pass'\nremote_ts = ['10.2.0.1']";
+    for (connection, child) in [("pools = ['p']", ""), ("", "interface = 'i'"), ("", pass)] {
+        assert_eq!(said(connection, child), "0 ambiguous");
+        let refusal = said(connection, &format!("{child}\npass_other_traffic = true"));
+        assert!(refusal.contains("would do nothing"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_link_within_an_exclusive_interface_is_cut_off() {
+    let links = ["10.1.0.0/24", "169.254.1.0/30"].map(|net| net.parse().unwrap());
+    let count = |more: &str| {
+        let keys = "addresses = ['169.254.1.2/30']\nblackholes = ['10.0.0.0/8', '169.254.0.0/16']";
+        cut_off(&policy(&format!("[interfaces.a]\n{keys}\n{more}")), &links).len()
+    };
+    assert_eq!([count(""), count("exclusive = false")], [1, 0]);
+}

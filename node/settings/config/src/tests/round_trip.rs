@@ -64,7 +64,7 @@ children.bypass = { mode = "pass", remote_ts = ["10.7.0.0/16"] }
 
 [connections.mesh]
 remote_addrs = ["203.0.113.0/25", "203.0.113.128/26"]
-children.hosts = { start_action = "trap", remote_ts = ["dynamic[gre]"], replay_window = 0 }
+children.hosts = { start_action = "trap", remote_ts = ["dynamic[gre]"], pass_other_traffic = true, replay_window = 0 }
 
 [connections.people]
 access_rules = true

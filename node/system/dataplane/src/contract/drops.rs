@@ -79,6 +79,9 @@ drop_reasons! {
     MalformedPayload = "malformed_payload",
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
+    /// Inbound: it has arrived [in the clear](packet-policy.md#cleartext-from-a-peers-network),
+    /// although it belongs in a tunnel. The peer may have lost its IPsec, or the source is forged.
+    Unprotected = "unprotected",
     /// In either direction: no [access rule](../people/access-rules.md) allows the packet. The
     /// kernel's data plane counts this and the next reason only in its nftables table.
     AccessDenied = "access_denied",
@@ -158,9 +161,10 @@ impl Drops {
         self
     }
 
-    /// Adds the packets that the guard has dropped.
-    pub(crate) fn and_guarded(&self, guarded: GuardDrops) -> Self {
+    /// Adds the packets that the guard and the leak filter have dropped.
+    pub(crate) fn and_filtered(&self, guarded: GuardDrops, unprotected: u64) -> Self {
         self.and(&Self::of(&[
+            (DropReason::Unprotected, unprotected),
             (DropReason::MemberPort, guarded.member_port),
             (DropReason::LinkLocal, guarded.link_local),
         ]))

@@ -25,9 +25,11 @@ use crate::{
     Capture, CaptureFilter, Directory, Encryption, HeldPacket, Hold, HoldScope, OuterDatagram,
 };
 use evergate_host::{
+    Exemptions,
     guard::GuardRules,
     interfaces::InterfaceSpec,
     protection::{ProtectedPrefix, Restored},
+    rule_set::RuleChange,
 };
 use evergate_model::{Endpoints, TcpEnd, rights::Rights};
 use ipnet::IpNet;
@@ -186,6 +188,22 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     /// As [`DataPlane::protect`]; the prefixes then stay protected.
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError>;
+
+    /// Changes the rules on five fields, which are about some packets of a prefix. They take effect
+    /// with the first [`DataPlane::protect`].
+    ///
+    /// # Errors
+    /// As [`DataPlane::protect`].
+    fn change_rules(&self, change: &RuleChange) -> Result<(), PlaneError> {
+        let _ = change;
+        Ok(())
+    }
+
+    /// Sets the packets from protected prefixes that need no tunnel. In a cluster, call it every
+    /// few seconds, so that it follows the members' link addresses.
+    fn exempt(&self, exemptions: &Exemptions) {
+        let _ = exemptions;
+    }
 
     /// Sets the destinations that decrypted packets must not reach. Does nothing if the rules are
     /// unchanged. A failure shows in [`DataPlane::leak_filter_failure`].

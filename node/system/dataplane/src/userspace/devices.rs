@@ -172,11 +172,6 @@ impl Devices {
         self.is_broken.load(Ordering::Acquire) || self.setup.lock().interfaces.is_incomplete()
     }
 
-    /// Whether another program has removed the interfaces' table.
-    pub(crate) fn is_filter_gone(&self) -> bool {
-        self.setup.lock().interfaces.is_filter_gone()
-    }
-
     /// Restores what other programs have removed.
     pub(crate) fn restore(&self) -> Restored {
         let mut setup = self.setup.lock();

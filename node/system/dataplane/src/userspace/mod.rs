@@ -67,11 +67,12 @@ use crate::{
 use evergate_catalog::log;
 use evergate_esp::ReplayWindow;
 use evergate_host::{
-    HostError,
+    Exemptions, HostError,
     guard::{Guard, GuardRules},
     interfaces::InterfaceSpec,
     netlink::Netlink,
     protection::{ProtectedPrefix, Restored, RouteProtection},
+    rule_set::RuleChange,
 };
 use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport, rights::Rights};
 use evergate_sync::Mutex;
@@ -403,6 +404,8 @@ impl DataPlane for Userspace {
     }
 
     fn totals(&self) -> Totals {
+        let guarded = self.guard.lock().drops();
+        let unprotected = self.protection.lock().unprotected_drops();
         let control = &self.shared.control;
         let traffic = self.shared.traffic.sum();
         Totals {
@@ -412,7 +415,7 @@ impl DataPlane for Userspace {
             keepalives_out: control.keepalives_out.get(),
             preinstalled: self.shared.tables.preinstalled(),
             tcp_connections: self.shared.tcp.count(),
-            drops: traffic.drops.and_guarded(self.guard.lock().drops()),
+            drops: traffic.drops.and_filtered(guarded, unprotected),
             workers: self.shared.loads.totals(),
             ..traffic
         }
@@ -440,6 +443,15 @@ impl DataPlane for Userspace {
         Ok(self.protection.lock().unprotect(prefixes)?)
     }
 
+    fn change_rules(&self, change: &RuleChange) -> Result<(), PlaneError> {
+        self.tell_fast_path(|fast_path| fast_path.change_rules(change));
+        Ok(self.protection.lock().change_rules(change)?)
+    }
+
+    fn exempt(&self, exemptions: &Exemptions) {
+        self.protection.lock().exempt(exemptions);
+    }
+
     fn guard(&self, rules: &GuardRules) {
         self.tell_fast_path(|fast_path| fast_path.guard(rules));
         self.guard.lock().set(rules);
@@ -456,6 +468,7 @@ impl DataPlane for Userspace {
 
     fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {
         self.guard.lock().set_interfaces(interfaces);
+        self.protection.lock().set_interfaces(interfaces);
         Ok(self.shared.devices.set_interfaces(interfaces)?)
     }
 
@@ -472,9 +485,7 @@ impl DataPlane for Userspace {
     }
 
     fn check_tables(&self) -> bool {
-        self.shared.devices.is_filter_gone()
-            || self.protection.lock().is_leak_filter_gone()
-            || self.guard.lock().is_gone()
+        self.protection.lock().is_leak_filter_gone() || self.guard.lock().is_gone()
     }
 
     fn leak_filter_failure(&self) -> Option<String> {

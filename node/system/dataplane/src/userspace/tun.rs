@@ -72,7 +72,7 @@ impl Tun {
             false => attach(name, TunQueueRole::Only)?,
         };
         if persistent {
-            sys::persist_tun(queue.as_fd())?;
+            evergate_host::sys::persist_tun(queue.as_fd())?;
         }
         Ok(Self {
             udp_gso: offload(&queue)?,

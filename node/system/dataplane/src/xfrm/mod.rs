@@ -52,11 +52,12 @@ use crate::{
 use children::Children;
 use evergate_catalog::log;
 use evergate_host::{
-    HostError, boot_time,
+    Exemptions, HostError, boot_time,
     guard::{Guard, GuardRules},
     interfaces::{InterfaceSpec, Interfaces},
     netlink::{DeviceCounters, Netlink},
     protection::{ProtectedPrefix, Restored, RouteProtection, TunnelDevice},
+    rule_set::RuleChange,
 };
 use evergate_model::{Endpoints, InterfaceId, Mark, TcpEnd, rights::Rights};
 use evergate_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -345,6 +346,8 @@ impl DataPlane for Xfrm {
     }
 
     fn totals(&self) -> Totals {
+        let guarded = self.guard.lock().drops();
+        let unprotected = self.protection.lock().unprotected_drops();
         let control = &self.shared.control;
         let before = &self.before;
         let now = {
@@ -368,7 +371,7 @@ impl DataPlane for Xfrm {
             tcp_connections: 0,
             preinstalled: 0,
             workers: Vec::new(),
-            drops: counts.and_guarded(self.guard.lock().drops()),
+            drops: counts.and_filtered(guarded, unprotected),
         }
     }
 
@@ -390,12 +393,21 @@ impl DataPlane for Xfrm {
         Ok(self.protection.lock().unprotect(prefixes)?)
     }
 
+    fn change_rules(&self, change: &RuleChange) -> Result<(), PlaneError> {
+        Ok(self.protection.lock().change_rules(change)?)
+    }
+
+    fn exempt(&self, exemptions: &Exemptions) {
+        self.protection.lock().exempt(exemptions);
+    }
+
     fn guard(&self, rules: &GuardRules) {
         self.guard.lock().set(rules);
     }
 
     fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {
         self.guard.lock().set_interfaces(interfaces);
+        self.protection.lock().set_interfaces(interfaces);
         let ids = interfaces.iter().map(|spec| InterfaceId::of(&spec.name));
         let trapped = self.shared.children().set_interfaces(ids.collect());
         self.interfaces
@@ -422,9 +434,7 @@ impl DataPlane for Xfrm {
 
     fn check_tables(&self) -> bool {
         self.shared.children().restore_rights();
-        self.interfaces.lock().is_filter_gone()
-            || self.protection.lock().is_leak_filter_gone()
-            || self.guard.lock().is_gone()
+        self.protection.lock().is_leak_filter_gone() || self.guard.lock().is_gone()
     }
 
     fn leak_filter_failure(&self) -> Option<String> {

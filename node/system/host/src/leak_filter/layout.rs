@@ -14,7 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const FEW: usize = 32;
 
 /// Destinations that are always exempt: multicast, broadcast and link-local.
-const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
+pub(super) const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
+
+/// The index of a network's family.
+pub(super) fn family_of(net: IpNet) -> usize {
+    usize::from(net.addr().is_ipv6())
+}
 
 /// The prefix of this one's family and length that stands for all of them.
 pub(super) fn length_of(net: IpNet) -> IpNet {

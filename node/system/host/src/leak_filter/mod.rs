@@ -1,81 +1,153 @@
-//! The leak filter: a second line of defence against leaks of protected packets. Routes are the
-//! first, but any program can remove routes and rules, and packets take other routes until they are
-//! restored. nf_tables therefore drops packets to protected prefixes unless they leave through the
-//! tunnel device. Outer packets are recognised by their mark.
+//! The leak filter: the policy for packets as an nf_tables table, in both directions.
 //!
-//! Like the routes, the rules disregard the source. The source need not be within a local selector
-//! yet: the route chooses the source of the host's own packets, and source NAT comes later.
+//! Outwards it is the second line of defence. Routes are the first, but any program can remove
+//! routes and rules. So packets that the policy protects are dropped unless they leave through a
+//! tunnel's device; outer packets are recognised by their mark. For a prefix that is protected as a
+//! whole, the source does not matter: the route chooses that of the host's own packets, and source
+//! NAT comes later.
+//!
+//! Inwards it drops the packets that should have come out of a tunnel. The table outlives the
+//! process, and the next one replaces it without a gap.
 
+mod chains;
 mod layout;
+mod names;
+#[cfg(test)]
+mod tests;
+mod tuples;
 
 use crate::{
     ProtectionConfig,
+    forwarders::Forwarder,
+    interfaces::InterfaceSpec,
     nftables::{
-        ADDRESS_OFFSETS, Base, Expression, FAMILIES, NftFamily, Nftables, ROOM, Transaction,
-        octets, within,
+        Expression, FAMILIES, NftFamily::Inet, Nftables, Origin, ROOM, Transaction, octets, ranges,
     },
+    pool_rules::{add_sets, refill_sets},
     routes::PrefixPolicy,
+    rule_set::{RuleChange, RuleSet},
 };
+use chains::{Chains, Features};
 use evergate_catalog::log;
-use evergate_model::prefix::PrefixMap;
-use ipnet::IpNet;
-use layout::{Layout, Steps, length_of};
-use std::{
-    collections::BTreeSet,
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+use evergate_model::{
+    packet_rule::{Local, LocalSide},
+    prefix::PrefixMap,
 };
+use ipnet::IpNet;
+use layout::{Layout, Steps, family_of, length_of};
+use names::{
+    DESTINATIONS, EXCEPTIONS, GATEWAYS, NETS, ROUTED, TABLE_PREFIX, UNPROTECTED, hash_set, label,
+};
+use std::{collections::BTreeSet, io, net::IpAddr};
+use tuples::{Key, Tuples};
 
-/// The chain and its hook. Only after routing is the output device final.
-const CHAIN: (&str, u32) = ("postrouting", 4);
-/// The chains for the MSS, and their hooks.
-const MSS_FORWARD: (&str, u32) = ("mss_forward", 2);
-const MSS_POSTROUTING: (&str, u32) = ("mss_postrouting", 4);
-/// Hook priority, ahead of most other rules.
-pub(crate) const PRIORITY: i32 = -10;
-/// The names of the interval sets, for IPv4 and IPv6.
-const NETS: [&str; 2] = ["nets4", "nets6"];
-/// Elements per transaction, sized to fit the socket buffer.
+/// Elements per step, sized to fit the socket buffer of a user namespace.
 const AT_ONCE: usize = 500;
-/// Neighbour discovery message types (RFC 4861 §4).
-const DISCOVERY: std::ops::RangeInclusive<u8> = 133..=137;
 
-/// The rules, in the network namespace in which they were made.
+/// The packets from a peer's address that need no tunnel, apart from ESP.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Exemptions {
+    /// The ports of IKE.
+    pub udp_ports: BTreeSet<u16>,
+    /// The ports of this member whose answers bypass the tunnels.
+    pub tcp_ports: BTreeSet<u16>,
+    /// The addresses of the virtual gateways, which count as this host's.
+    pub gateways: BTreeSet<IpAddr>,
+    /// The addresses of the members, which forward what they have decrypted.
+    pub members: BTreeSet<IpAddr>,
+}
+
+/// What the chains depend on, beside the prefixes and the rules.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Surroundings {
+    local_side: LocalSide,
+    exemptions: Exemptions,
+    forwarders: BTreeSet<Forwarder>,
+    /// The names of all tunnel interfaces.
+    interfaces: Vec<String>,
+    /// The networks of the exclusive ones.
+    routed: Vec<IpNet>,
+}
+
+impl Surroundings {
+    /// The interval sets, each with its networks.
+    fn sets(&self) -> [([&'static str; 2], Vec<IpNet>); 4] {
+        let side = &self.local_side;
+        let destinations = side.destinations.iter().filter_map(|local| match local {
+            Local::Network(net) => Some(*net),
+            Local::Host => None,
+        });
+        let gateways = self.exemptions.gateways.iter().copied().map(IpNet::from);
+        [
+            (DESTINATIONS, destinations.collect()),
+            (EXCEPTIONS, side.exceptions.iter().copied().collect()),
+            (GATEWAYS, gateways.collect()),
+            (ROUTED, self.routed.clone()),
+        ]
+    }
+}
+
+/// What the kernel's table holds.
+struct Installed {
+    layout: Layout,
+    tuples: Tuples,
+    /// `None` before the table is filled.
+    around: Option<Surroundings>,
+    chains: Vec<&'static str>,
+}
+
+/// The table, in the network namespace in which this value was made.
 pub(crate) struct LeakFilter {
     nftables: Nftables,
     table: String,
     config: ProtectionConfig,
-    /// Whether the table is protected from other programs.
+    /// Whether the table is protected from other programs, as it is since Linux 6.9.
     owned: bool,
-    /// Whether the kernel has XFRM, without which it refuses the rules for that.
-    has_xfrm: bool,
-    /// Whether a change has failed, so that the kernel's sets may differ from `layout`.
+    features: Features,
+    around: Surroundings,
+    /// `None` until the first policy. The table of an earlier process stays until then.
+    installed: Option<Installed>,
+    /// Whether a change has failed, so that the kernel's table may differ from `installed`.
     incomplete: bool,
-    layout: Layout,
+    /// The counter of dropped inbound packets as last read. A new table continues from it.
+    drops: u64,
 }
 
 impl LeakFilter {
-    /// Creates the rules, replacing those of an earlier process. Nothing is dropped yet.
-    pub(crate) fn make(config: &ProtectionConfig) -> io::Result<Self> {
-        let mut leak_filter = Self {
-            nftables: Nftables::open()?,
-            table: table(&config.tun_name),
-            config: config.clone(),
-            owned: true,
-            incomplete: false,
-            has_xfrm: true,
-            layout: Layout::new(),
-        };
+    /// Finds out what the kernel supports. Changes nothing yet.
+    pub(crate) fn open(config: &ProtectionConfig) -> io::Result<Self> {
+        let mut nftables = Nftables::open()?;
         // This is not permitted in a user namespace, which limits the number of prefixes there.
-        if let Err(error) = leak_filter.nftables.set_send_buffer(ROOM) {
+        if let Err(error) = nftables.set_send_buffer(ROOM) {
             tracing::debug!(%error, "cannot enlarge the buffer for nf_tables transactions");
         }
-        // Since Linux 6.9 no other program can change the table while this process lives.
-        if leak_filter.make_table().is_err() {
-            leak_filter.owned = false;
-            leak_filter.make_table()?;
+        nftables.probe(false, &[Expression::Accept])?;
+        let owned = nftables.probe(true, &[Expression::Accept]).is_ok();
+        let mut has = |rule: &[Expression<'_>]| nftables.probe(false, rule);
+        let clamping = [Expression::FromXfrm, Expression::ClampMss];
+        let clamps_mss = config.clamps_mss.then(|| has(&clamping));
+        if let Some(Err(error)) = &clamps_mss {
+            log!(
+                MssClampFailed,
+                "the TCP MSS in tunnels is not clamped: {error}"
+            );
         }
-        Ok(leak_filter)
+        let features = Features {
+            xfrm: has(&[Expression::ToXfrm]).is_ok(),
+            sockets: has(&[Expression::From(Origin::PeerOfSocket(0, 0))]).is_ok(),
+            clamps_mss: matches!(clamps_mss, Some(Ok(()))),
+        };
+        Ok(Self {
+            nftables,
+            table: format!("{TABLE_PREFIX}{}", config.tun_name),
+            config: config.clone(),
+            owned,
+            features,
+            around: Surroundings::default(),
+            installed: None,
+            incomplete: false,
+            drops: 0,
+        })
     }
 
     /// Whether the kernel has only a part of the rules.
@@ -86,439 +158,241 @@ impl LeakFilter {
     /// Whether the rules were removed, as by a firewall reload that flushes everything, or were
     /// only partly restored.
     pub(crate) fn is_gone(&mut self) -> bool {
-        if self.owned || self.incomplete {
+        if self.owned || self.incomplete || self.installed.is_none() {
             return self.incomplete;
         }
-        let there = self.nftables.has_table(NftFamily::Inet, &self.table);
+        let there = self.nftables.has_table(Inet, &self.table);
         there.is_ok_and(|is_there| !is_there)
     }
 
-    /// Recreates the rules.
-    pub(crate) fn restore(&mut self, all: &PrefixMap<PrefixPolicy>) -> io::Result<()> {
-        self.incomplete = true;
-        self.make_table()?;
-        self.set(all)?;
-        self.incomplete = false;
-        Ok(())
-    }
-
-    fn make_table(&mut self) -> io::Result<()> {
-        // Only the kernel data plane needs XFRM.
-        self.make_table_for(true)
-            .or_else(|_| self.make_table_for(false))?;
-        if self.config.clamps_mss
-            && let Err(error) = self.clamp_mss()
-        {
-            log!(
-                MssClampFailed,
-                "the TCP MSS in tunnels is not clamped: {error}"
-            );
+    /// The packets that have arrived outside their tunnel, in this process.
+    pub(crate) fn drops(&mut self) -> u64 {
+        if self.installed.is_some() {
+            let now = self.nftables.count(Inet, &self.table, UNPROTECTED);
+            self.drops = now.unwrap_or(0).max(self.drops);
         }
-        Ok(())
+        self.drops
     }
 
-    /// Adds the chains that clamp the TCP MSS of packets that the kernel encrypts or has decrypted.
-    ///
-    /// A packet that is routed into an XFRM interface gets the route of its SA, and with it the MTU
-    /// of the path, only after the forward hook.
-    fn clamp_mss(&mut self) -> io::Result<()> {
-        let family = NftFamily::Inet;
-        let table = &self.table;
-        let mut transaction = Transaction::default();
-        for ((chain, hook), way) in [
-            (MSS_FORWARD, Expression::FromXfrm),
-            (MSS_POSTROUTING, Expression::ToXfrm),
-        ] {
-            transaction.add_chain(family, table, chain, (hook, PRIORITY), &[]);
-            let rule = [Expression::L4Proto(6), way, Expression::ClampMss];
-            transaction.add_rule(family, table, chain, &rule);
-        }
-        self.nftables.commit(transaction)
-    }
-
-    fn make_table_for(&mut self, has_xfrm: bool) -> io::Result<()> {
-        (self.has_xfrm, self.layout) = (has_xfrm, Layout::new());
-        let family = NftFamily::Inet;
-        let table = &self.table;
-        let mut transaction = Transaction::default();
-        transaction.replace_table(family, table, self.owned);
-        for (set, (_, key)) in NETS.into_iter().zip(FAMILIES) {
-            transaction.add_interval_set(family, table, set, key);
-        }
-        let (chain, hook) = CHAIN;
-        transaction.add_chain(family, table, chain, (hook, PRIORITY), &[]);
-        self.add_hash_sets(&mut transaction, self.layout.lengths.iter().copied());
-        self.nftables.commit(transaction)
-    }
-
-    /// Adds the hash sets of these prefix lengths, and replaces the rules.
-    fn add_hash_sets(&self, transaction: &mut Transaction, new: impl Iterator<Item = IpNet>) {
-        let (family, table, (chain, _)) = (NftFamily::Inet, &self.table, CHAIN);
-        for length in new {
-            let (_, key) = FAMILIES[family_of(length)];
-            transaction.add_set(family, table, &hash_set(length), key, false);
-        }
-        let lengths = self.layout.lengths.iter();
-        let sets = Vec::from_iter(lengths.map(|length| (*length, hash_set(*length))));
-        transaction.empty_chain(family, table, chain);
-        for rule in rules(&self.config, self.has_xfrm, &sets) {
-            transaction.add_rule(family, table, chain, &rule);
-        }
-    }
-
-    /// Replaces the set of protected destinations.
-    pub(crate) fn set(&mut self, all: &PrefixMap<PrefixPolicy>) -> io::Result<()> {
-        let steps = self.layout.set(all);
-        self.take(&steps).inspect_err(|_| self.incomplete = true)
-    }
-
-    /// Applies changes to these prefixes.
-    pub(crate) fn change(
+    /// Replaces the table, also that of an earlier process.
+    pub(crate) fn replace(
         &mut self,
-        changed: &[IpNet],
-        all: &PrefixMap<PrefixPolicy>,
+        prefixes: &PrefixMap<PrefixPolicy>,
+        rules: &RuleSet,
     ) -> io::Result<()> {
-        let steps = self.layout.change(changed, all);
-        self.take(&steps).inspect_err(|_| self.incomplete = true)
+        let (drops, table) = (self.drops(), &self.table);
+        let mut installed = Installed {
+            layout: Layout::new(),
+            tuples: Tuples::new(),
+            around: None,
+            chains: Vec::new(),
+        };
+        let mut first = Transaction::default();
+        first.replace_table(Inet, table, self.owned);
+        first.add_counter(Inet, table, UNPROTECTED, drops);
+        first.add_counter(Inet, table, &label(self.config.route_table), 0);
+        add_sets(&mut first, table, NETS, &[]);
+        for (sets, _) in self.around.sets() {
+            add_sets(&mut first, table, sets, &[]);
+        }
+        rules.iter().for_each(|rule| installed.tuples.add(rule));
+        let mut steps = installed.follow(None, prefixes);
+        steps.new_lengths = installed.layout.lengths.iter().copied().collect();
+        (self.installed, self.incomplete) = (Some(installed), false);
+        self.commit(first, &steps)
     }
 
-    fn take(&mut self, steps: &Steps) -> io::Result<()> {
-        if !steps.new_lengths.is_empty() {
-            let mut transaction = Transaction::default();
-            self.add_hash_sets(&mut transaction, steps.new_lengths.iter().copied());
-            self.nftables.commit(transaction)?;
-        }
-        self.change_elements(&steps.added, |transaction, table, set, key| {
-            transaction.add_element(NftFamily::Inet, table, set, key, None);
-        })?;
-        if steps.has_new_intervals {
-            self.fill_nets(&ranges(&self.layout.intervals))?;
-        }
-        self.change_elements(&steps.removed, |transaction, table, set, key| {
-            transaction.remove_element(NftFamily::Inet, table, set, key);
-        })
-    }
-
-    /// Calls `change` with the table, the hash set and the key of each prefix.
-    fn change_elements(
+    /// Follows a change of these prefixes, or of any.
+    pub(crate) fn change_prefixes(
         &mut self,
-        prefixes: &[IpNet],
-        change: impl Fn(&mut Transaction, &str, &str, &[u8]),
+        changed: Option<&[IpNet]>,
+        (prefixes, rules): (&PrefixMap<PrefixPolicy>, &RuleSet),
     ) -> io::Result<()> {
-        for some in prefixes.chunks(AT_ONCE) {
-            let mut transaction = Transaction::default();
-            for net in some {
-                let set = hash_set(length_of(*net));
-                change(&mut transaction, &self.table, &set, &octets(net.addr()));
+        match &mut self.installed {
+            Some(installed) => {
+                let steps = installed.follow(changed, prefixes);
+                self.commit(Transaction::default(), &steps)
             }
-            self.nftables.commit(transaction)?;
+            None if changed.is_none() => self.replace(prefixes, rules),
+            None => Ok(()),
         }
-        Ok(())
     }
 
-    fn fill_nets(&mut self, ranges: &[(IpAddr, Option<IpAddr>)]) -> io::Result<()> {
-        let mut transaction = Transaction::default();
-        for set in NETS {
-            transaction.empty_set(NftFamily::Inet, &self.table, set);
+    /// Follows a change of the rules.
+    pub(crate) fn change_rules(&mut self, change: &RuleChange) -> io::Result<()> {
+        if let Some(Installed { tuples, .. }) = &mut self.installed {
+            change.added.iter().for_each(|rule| tuples.add(rule));
+            change.removed.iter().for_each(|rule| tuples.remove(rule));
         }
-        // Use one transaction, since a partly filled set would leave gaps.
-        for (first, end) in ranges {
-            let set = NETS[usize::from(first.is_ipv6())];
-            let end = end.map(octets);
-            let table = &self.table;
-            let first = octets(*first);
-            transaction.add_interval(NftFamily::Inet, table, set, &first, end.as_deref());
+        if let Some(side) = &change.local_side {
+            self.around.local_side.clone_from(side);
         }
-        self.nftables.commit(transaction)
+        self.commit(Transaction::default(), &Steps::default())
+    }
+
+    pub(crate) fn set_exemptions(
+        &mut self,
+        exemptions: &Exemptions,
+        forwarders: BTreeSet<Forwarder>,
+    ) -> io::Result<()> {
+        self.around.exemptions.clone_from(exemptions);
+        self.around.forwarders = forwarders;
+        self.commit(Transaction::default(), &Steps::default())
+    }
+
+    pub(crate) fn set_interfaces(&mut self, all: &[InterfaceSpec]) -> io::Result<()> {
+        let exclusive = all.iter().filter(|spec| spec.exclusive);
+        let networks = exclusive.flat_map(|spec| spec.routes.iter().chain(&spec.blackholes));
+        self.around.routed = networks.copied().collect();
+        self.around.interfaces = all.iter().map(|spec| spec.name.clone()).collect();
+        self.commit(Transaction::default(), &Steps::default())
+    }
+
+    /// Brings the kernel's table up to date, after `first`. If that takes several transactions,
+    /// elements come before the rules change, and go afterwards.
+    fn commit(&mut self, mut first: Transaction, steps: &Steps) -> io::Result<()> {
+        let Some(installed) = &mut self.installed else {
+            return Ok(());
+        };
+        let table = &self.table[..];
+        let mut of_tuples = installed.tuples.steps();
+        for &length in &steps.new_lengths {
+            let (_, key) = FAMILIES[family_of(length)];
+            first.add_set(Inet, table, &hash_set(length), key, false);
+        }
+        for (name, tuple) in &of_tuples.new_sets {
+            let i = family_of(tuple.remote.0);
+            match tuple.local {
+                Some(Local::Network(_)) => first.add_pair_set(table, name, i),
+                _ => first.add_set(Inet, table, name, FAMILIES[i].1, false),
+            }
+        }
+        let element = |net: &IpNet| (hash_set(length_of(*net)), octets(net.addr()));
+        of_tuples.added.extend(steps.added.iter().map(element));
+        of_tuples.removed.extend(steps.removed.iter().map(element));
+        let mut all = vec![first];
+        all.extend(in_pieces(&of_tuples.added, |piece, set, key| {
+            piece.add_element(Inet, table, set, key, None);
+        }));
+        let mut whole = Transaction::default();
+        if steps.has_new_intervals {
+            installed.refill_nets(&mut whole, table);
+        }
+        let has_other_sets = !(steps.new_lengths.is_empty()
+            && of_tuples.new_sets.is_empty()
+            && of_tuples.former_sets.is_empty());
+        if has_other_sets || installed.around.as_ref() != Some(&self.around) {
+            let settings = (&self.config, self.features);
+            installed.rewrite(&mut whole, table, settings, &self.around);
+        }
+        all.push(whole);
+        all.extend(in_pieces(&of_tuples.removed, |piece, set, key| {
+            piece.remove_element(Inet, table, set, key);
+        }));
+        let mut last = Transaction::default();
+        for set in &of_tuples.former_sets {
+            last.remove_set(Inet, table, set);
+        }
+        all.push(last);
+        let done = self.nftables.commit_together(&all);
+        done.inspect_err(|_| self.incomplete = true)
+    }
+
+    /// The names that this member's tunnel device had in earlier processes whose tables remain.
+    pub(crate) fn former_devices(&mut self) -> Vec<String> {
+        let label = label(self.config.route_table);
+        let mut tables = self.nftables.tables(Inet).unwrap_or_default();
+        tables.retain(|table| {
+            *table != self.table && self.nftables.count(Inet, table, &label).is_ok()
+        });
+        let devices = tables.iter().filter_map(|t| t.strip_prefix(TABLE_PREFIX));
+        devices.map(str::to_owned).collect()
     }
 
     /// Removes the rules.
     pub(crate) fn remove(&mut self) -> io::Result<()> {
         let mut transaction = Transaction::default();
-        transaction.remove_table(NftFamily::Inet, &self.table);
+        transaction.remove_table(Inet, &self.table);
         self.nftables.commit(transaction)
     }
 }
 
-/// One table for each device: a host may have several members.
-fn table(device: &str) -> String {
-    format!("evergate-clear-{device}")
-}
-
-fn family_of(net: IpNet) -> usize {
-    usize::from(net.addr().is_ipv6())
-}
-
-/// The name of the hash set for the prefixes of a length.
-fn hash_set(length: IpNet) -> String {
-    format!("{}_{}", NETS[family_of(length)], length.prefix_len())
-}
-
-/// `sets` are the hash sets, each with its prefix length.
-fn rules<'a>(
-    config: &'a ProtectionConfig,
-    has_xfrm: bool,
-    sets: &'a [(IpNet, String)],
-) -> Vec<Vec<Expression<'a>>> {
-    let mark = config.mark;
-    let mask = config.mark_mask;
-    // The mark comes first: each ESP packet passes here, whereas inner packets pass in large GSO
-    // buffers.
-    let mut rules = vec![
-        vec![Expression::Mark(mark, mask), Expression::Accept],
-        vec![Expression::To(&config.tun_name), Expression::Accept],
-        vec![Expression::To("lo"), Expression::Accept],
-    ];
-    // An XFRM interface passes each inner packet through the hook again, for the outer device.
-    rules.extend(has_xfrm.then(|| vec![Expression::ToXfrm, Expression::Accept]));
-    // Each decrypted packet passes here too, and one of IPv4 need not try the rules for IPv6.
-    rules.extend(drops(0, sets));
-    rules.push(vec![Expression::NfProto(FAMILIES[0].0), Expression::Accept]);
-    for message in DISCOVERY {
-        let is_it = Expression::Byte(Base::Transport, 0, message);
-        rules.push(vec![Expression::L4Proto(58), is_it, Expression::Accept]);
-    }
-    rules.extend(drops(1, sets));
-    rules
-}
-
-/// The rules that drop packets to the protected destinations of the family with index `i`.
-fn drops(i: usize, sets: &[(IpNet, String)]) -> impl Iterator<Item = Vec<Expression<'_>>> {
-    let hashed = sets
-        .iter()
-        .filter(move |(length, _)| family_of(*length) == i);
-    hashed
-        .map(|(length, set)| Expression::DestinationPrefixIn(*length, set))
-        .chain([within(i, ADDRESS_OFFSETS[i].1, NETS[i], false)])
-        .map(move |is_protected| {
-            let family = Expression::NfProto(FAMILIES[i].0);
-            vec![family, is_protected, Expression::Count, Expression::Drop]
-        })
-}
-
-/// Returns the addresses whose narrowest enclosing prefix maps to true, as non-adjacent ranges:
-/// each with its start and its exclusive end, if any.
-pub(crate) fn ranges(policy: &PrefixMap<bool>) -> Vec<(IpAddr, Option<IpAddr>)> {
-    // The value can change only at the start of a prefix and just past its end.
-    let begins = policy.iter().map(|(net, _)| net.network());
-    let ends = policy.iter().filter_map(|(net, _)| next(net.broadcast()));
-    let turns: BTreeSet<IpAddr> = begins.chain(ends).collect();
-    let mut ranges: Vec<(IpAddr, Option<IpAddr>)> = Vec::new();
-    let mut open = false;
-    for turn in turns {
-        let yes = policy
-            .around(turn.into())
-            .next()
-            .is_some_and(|(_, yes)| *yes);
-        // IPv6 addresses sort after the last IPv4 address.
-        let other = ranges
-            .last()
-            .is_some_and(|(first, _)| first.is_ipv4() != turn.is_ipv4());
-        if open && (other || !yes) {
-            if let Some(last) = ranges.last_mut().filter(|_| !other) {
-                last.1 = Some(turn);
-            }
-            open = false;
-        }
-        if yes && !open {
-            ranges.push((turn, None));
-            open = true;
-        }
-    }
-    ranges
-}
-
-/// Returns the next address.
-fn next(address: IpAddr) -> Option<IpAddr> {
-    match address {
-        IpAddr::V4(a) => u32::from(a)
-            .checked_add(1)
-            .map(|n| Ipv4Addr::from(n).into()),
-        IpAddr::V6(a) => u128::from(a)
-            .checked_add(1)
-            .map(|n| Ipv6Addr::from(n).into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::nftables::{ForeignChange, NftMonitor};
-    use evergate_netns::in_namespace;
-    use std::{net::UdpSocket, process::Command};
-
-    fn map<T>(of: &[&str], yes: impl Fn(bool) -> T) -> PrefixMap<T> {
-        let policy = |text: &&str| match text.strip_prefix('!') {
-            Some(text) => (text.parse().unwrap(), yes(false)),
-            None => (text.parse().unwrap(), yes(true)),
+impl Installed {
+    /// Follows a change of these prefixes, or of any.
+    fn follow(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>) -> Steps {
+        let every = || {
+            let present = all.iter().map(|(net, _)| net);
+            Vec::from_iter(present.chain(self.tuples.exceptions()))
         };
-        of.iter().map(policy).collect()
+        for net in changed.map_or_else(every, <[IpNet]>::to_vec) {
+            let is_exception = all.get(net) == Some(&PrefixPolicy::Bypass);
+            self.tuples.set_exception(net, is_exception);
+        }
+        match changed {
+            Some(changed) => self.layout.change(changed, all),
+            None => self.layout.set(all),
+        }
     }
 
-    fn shown(of: &[&str]) -> Vec<String> {
-        let end = |end: Option<IpAddr>| end.map_or_else(String::new, |e| e.to_string());
-        let all = ranges(&map(of, |yes| yes)).into_iter();
-        all.map(|(first, behind)| format!("{first}-{}", end(behind)))
-            .collect()
+    fn refill_nets(&self, transaction: &mut Transaction, table: &str) {
+        for set in NETS {
+            transaction.empty_set(Inet, table, set);
+        }
+        for (first, end) in ranges(&self.layout.intervals) {
+            let set = NETS[usize::from(first.is_ipv6())];
+            let end = end.map(octets);
+            transaction.add_interval(Inet, table, set, &octets(first), end.as_deref());
+        }
     }
 
-    #[test]
-    fn the_narrowest_prefix_decides() {
-        assert_eq!(shown(&[]), [""; 0]);
-        assert_eq!(shown(&["10.0.0.0/8"]), ["10.0.0.0-11.0.0.0"]);
-        assert_eq!(
-            shown(&["10.0.0.0/8", "!10.1.0.0/16", "10.1.2.0/24", "11.0.0.0/8"]),
-            [
-                "10.0.0.0-10.1.0.0",
-                "10.1.2.0-10.1.3.0",
-                "10.2.0.0-12.0.0.0"
-            ]
-        );
-        assert_eq!(
-            shown(&["0.0.0.0/0", "!224.0.0.0/3", "::/0", "!ff00::/8"]),
-            ["0.0.0.0-224.0.0.0", "::-ff00::"]
-        );
-        assert_eq!(
-            shown(&["255.0.0.0/8", "::1/128"]),
-            ["255.0.0.0-", "::1-::2"]
-        );
-    }
-
-    #[test]
-    fn what_others_take_away_is_noticed_and_made_again() {
-        in_namespace(|| {
-            let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
-            // Simulate a kernel on which anyone can change the table.
-            leak_filter.owned = false;
-            leak_filter.make_table().unwrap();
-            let changes = NftMonitor::open().unwrap();
-            assert!(!leak_filter.is_gone());
-            let heard = changes.of(&leak_filter.table, 0);
-            assert_eq!(heard, ForeignChange::Nothing, "to look is no change");
-            let mut transaction = Transaction::default();
-            transaction.remove_table(NftFamily::Inet, &leak_filter.table);
-            Nftables::open().unwrap().commit(transaction).unwrap();
-            assert!(leak_filter.is_gone() && leak_filter.is_gone());
-            let all = map(&["10.2.0.0/16"], |_| PrefixPolicy::Protect(None));
-            leak_filter.restore(&all).unwrap();
-            assert!(!leak_filter.is_gone());
-            // Make the restore fail with a name that the kernel rejects.
-            let name = std::mem::replace(&mut leak_filter.table, "x".repeat(999));
-            assert!(leak_filter.restore(&all).is_err());
-            leak_filter.table = name;
-            assert!(leak_filter.is_gone(), "it may be empty");
-            leak_filter.restore(&all).unwrap();
-            assert!(!leak_filter.is_gone());
-        });
-    }
-
-    /// No route leads into a tunnel here, as if another program had removed all of them.
-    #[test]
-    fn packets_are_dropped_by_the_narrowest_prefix_among_few_and_many() {
-        in_namespace(|| {
-            for line in [
-                "link add out up type veth peer name far",
-                "link set far up",
-                "address add 192.0.2.1/24 dev out",
-                "address add 2001:db8::1/64 dev out nodad",
-                "route add default dev out",
-                "-6 route add default dev out",
-            ] {
-                assert!(
-                    Command::new("ip")
-                        .args(line.split(' '))
-                        .status()
-                        .unwrap()
-                        .success()
-                );
+    /// Replaces all rules, and the sets of the surroundings that have changed.
+    fn rewrite(
+        &mut self,
+        transaction: &mut Transaction,
+        table: &str,
+        settings: (&ProtectionConfig, Features),
+        around: &Surroundings,
+    ) {
+        let former = self.around.replace(around.clone()).unwrap_or_default();
+        for (old, (sets, networks)) in former.sets().into_iter().zip(around.sets()) {
+            if old.1 != networks {
+                refill_sets(transaction, table, sets, &networks);
             }
-            let sockets = ["0.0.0.0:0", "[::]:0"].map(|any| UdpSocket::bind(any).unwrap());
-            let leaves = |to: &str| {
-                let to: IpAddr = to.parse().unwrap();
-                sockets[usize::from(to.is_ipv6())]
-                    .send_to(b"?", (to, 9))
-                    .is_ok()
-            };
-            let protect = |net: String| (net.parse().unwrap(), PrefixPolicy::Protect(None));
-            for count in [3, 100] {
-                let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
-                let sites =
-                    (0..count).flat_map(|n| [format!("10.0.{n}.0/25"), format!("fd00:{n}::/48")]);
-                let mut all = PrefixMap::from_iter(sites.map(protect));
-                leak_filter.set(&all).unwrap();
-                for [inside, beside, outside, site] in [
-                    ["10.0.2.9", "10.0.2.127", "10.0.2.128", "10.0.2.0/25"],
-                    [
-                        "fd00:2::9",
-                        "fd00:2:0:ffff::1",
-                        "fd00:2:1::1",
-                        "fd00:2::/48",
-                    ],
-                ] {
-                    let host = IpNet::from(inside.parse::<IpAddr>().unwrap());
-                    let mut change = |net: IpNet, policy: Option<PrefixPolicy>| {
-                        all.remove(net);
-                        policy.map(|policy| all.insert(net, policy));
-                        leak_filter.change(&[net], &all).unwrap();
-                        [inside, beside, outside].map(leaves)
-                    };
-                    let bypass = Some(PrefixPolicy::Bypass);
-                    assert_eq!(change(host, None), [false, false, true]);
-                    assert_eq!(change(host, bypass), [true, false, true]);
-                    assert_eq!(change(host, None), [false, false, true]);
-                    assert_eq!(change(site.parse().unwrap(), None), [true; 3]);
-                    let protected = Some(PrefixPolicy::Protect(None));
-                    assert_eq!(change(host, protected), [false, true, true]);
-                }
-                let listed = Command::new("nft")
-                    .args(["list", "ruleset"])
-                    .output()
-                    .unwrap();
-                assert!(
-                    listed.status.success() && listed.stderr.is_empty(),
-                    "{listed:?}"
-                );
-                leak_filter.remove().unwrap();
+        }
+        for chain in &self.chains {
+            transaction.empty_chain(Inet, table, chain);
+        }
+        let chains = Chains::new(settings, around, &self.layout, &self.tuples);
+        let mut names = Vec::new();
+        for (name, hook, rules) in chains.all() {
+            match hook {
+                _ if self.chains.contains(&name) => {}
+                Some(hook) => transaction.add_base_chain(table, name, hook),
+                None => transaction.add_regular_chain(Inet, table, name),
             }
-        });
+            for rule in rules {
+                transaction.add_rule(Inet, table, name, &rule);
+            }
+            names.push(name);
+        }
+        for gone in self.chains.iter().filter(|name| !names.contains(name)) {
+            transaction.remove_chain(Inet, table, gone);
+        }
+        self.chains = names;
     }
+}
 
-    #[test]
-    fn the_kernel_takes_what_is_to_be_dropped() {
-        in_namespace(|| {
-            let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
-            let policy = |yes| {
-                if yes {
-                    PrefixPolicy::Protect(None)
-                } else {
-                    PrefixPolicy::Bypass
-                }
-            };
-            let many =
-                (0..=255_u8).flat_map(|a| (0..=20).map(move |b| format!("10.{a}.{}.0/24", b * 2)));
-            let many = many.map(|net| (net.parse().unwrap(), policy(true)));
-            leak_filter.set(&many.collect()).unwrap();
-            let mut all = map(
-                &[
-                    "0.0.0.0/0",
-                    "!10.1.0.0/16",
-                    "10.1.0.9/32",
-                    "::/0",
-                    "fd00::1/128",
-                ],
-                policy,
-            );
-            leak_filter.set(&all).unwrap();
-            leak_filter.set(&all).unwrap();
-            let host: IpNet = "192.0.2.9/32".parse().unwrap();
-            all.insert(host, PrefixPolicy::Protect(None));
-            leak_filter.change(&[host], &all).unwrap();
-            all.remove(host);
-            leak_filter
-                .change(&[host, "10.1.0.0/16".parse().unwrap()], &all)
-                .unwrap();
-            leak_filter.remove().unwrap();
-            leak_filter.remove().unwrap();
-        });
-    }
+/// Transactions in which `change` is called with the set and the key of each element.
+fn in_pieces(
+    elements: &[(String, Key)],
+    change: impl Fn(&mut Transaction, &str, &[u8]),
+) -> Vec<Transaction> {
+    let piece = |some: &[(String, Key)]| {
+        let mut transaction = Transaction::default();
+        for (set, key) in some {
+            change(&mut transaction, set, key);
+        }
+        transaction
+    };
+    elements.chunks(AT_ONCE).map(piece).collect()
 }

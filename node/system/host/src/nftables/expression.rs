@@ -1,6 +1,6 @@
 //! The expressions that rules are made of, and their encoding.
 
-use super::{ACCEPT, Attributes, COUNTER, NftKeyType};
+use super::{ACCEPT, Attributes, COUNTER, NftKeyType, Origin, Prefix, origin, prefixes};
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,15 +15,17 @@ const ACK: u8 = 0x10;
 const EQUAL: u32 = 0;
 const DIFFERS: u32 = 1;
 const LESS: u32 = 2;
+const AT_MOST: u32 = 3;
 const AT_LEAST: u32 = 5;
 const JUMP: i32 = -3;
+const RETURN: i32 = -5;
 const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_DESTINATION: u32 = 2;
-const FIB_INPUT: u32 = 8;
-const REGISTER: u32 = 1;
+pub(super) const FIB_INPUT: u32 = 8;
+pub(super) const REGISTER: u32 = 1;
 const META_MARK: u32 = 3;
 const META_PRIORITY: u32 = 2;
-const META_IN_INDEX: u32 = 4;
+pub(super) const META_IN_INDEX: u32 = 4;
 const META_OUT_NAME: u32 = 7;
 /// Room for the name of an interface.
 const NAME: usize = 16;
@@ -62,6 +64,8 @@ pub type PortRange = (u16, u16);
 /// The base of an offset into a packet.
 #[derive(Clone, Copy, Debug)]
 pub enum Base {
+    /// The link layer's header.
+    Link = 0,
     /// The IP header.
     Network = 1,
     /// The transport header.
@@ -133,8 +137,12 @@ pub enum Expression<'a> {
     SourceWithin(IpNet),
     /// Matches the destination address by its network, likewise.
     DestinationWithin(IpNet),
-    /// Looks up the destination's prefix of this one's length in a set, likewise.
-    DestinationPrefixIn(IpNet, &'a str),
+    /// Looks up one prefix of the packet, or a pair of them, in a set, likewise.
+    PrefixesIn(Prefix, Option<Prefix>, &'a str),
+    /// Matches a range of the two bytes at this offset from the transport header.
+    Between(u32, PortRange),
+    /// Matches the packet's origin.
+    From(Origin),
     /// Matches the source port, in a rule that has matched the protocol.
     SourcePort(u16),
     /// Matches the destination port, likewise.
@@ -208,6 +216,8 @@ pub enum Expression<'a> {
     CountIn(&'a str),
     /// Runs this chain, and goes on if it has no verdict.
     Jump(&'a str),
+    /// Ends a chain that was jumped to.
+    Return,
     /// Accepts the packet in this chain.
     Accept,
     /// Drops the packet.
@@ -267,11 +277,9 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Destination(address) => has_address(list, address, (16, 24)),
         Expression::SourceWithin(net) => is_within(list, net, |(source, _)| source),
         Expression::DestinationWithin(net) => is_within(list, net, |(_, destination)| destination),
-        Expression::DestinationPrefixIn(length, set) => lookup(
-            prefix(list, length, |(_, destination)| destination),
-            set,
-            false,
-        ),
+        Expression::PrefixesIn(one, other, set) => prefixes::are_in(list, (one, other), set),
+        Expression::Between(offset, range) => is_between(list, offset, range),
+        Expression::From(test) => origin::encode(list, test),
         Expression::SourcePort(port) => has_port(list, port, 0),
         Expression::DestinationPort(port) => has_port(list, port, 2),
         Expression::DestinationPortBelow(port) => port_is_below(list, port),
@@ -315,6 +323,7 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
             list.expression("objref", counter)
         }
         Expression::Jump(chain) => verdict(list, code(JUMP.cast_unsigned()).string(2, chain)),
+        Expression::Return => verdict(list, code(RETURN.cast_unsigned())),
         Expression::Accept => verdict(list, code(ACCEPT)),
         Expression::Drop => verdict(list, code(DROP)),
     }
@@ -478,7 +487,7 @@ fn is_over_rate(list: Attributes, offset: u32, key: NftKeyType, map: &str) -> At
 }
 
 /// Matches if a route lookup with these flags finds a local address.
-fn is_local(list: Attributes, flags: u32) -> Attributes {
+pub(super) fn is_local(list: Attributes, flags: u32) -> Attributes {
     let data = Attributes::default()
         .number(1, REGISTER)
         .number(2, FIB_ADDRESS_TYPE)
@@ -510,7 +519,7 @@ fn is_present(list: Attributes, operation: u32, kind: u8) -> Attributes {
 }
 
 /// Loads a property of the packet.
-fn meta(list: Attributes, key: u32) -> Attributes {
+pub(super) fn meta(list: Attributes, key: u32) -> Attributes {
     let data = Attributes::default().number(1, REGISTER).number(2, key);
     list.expression("meta", data)
 }
@@ -522,7 +531,7 @@ fn flow(list: Attributes, key: u32) -> Attributes {
 }
 
 /// Loads bytes of the packet.
-fn payload(list: Attributes, base: Base, offset: u32, len: u32) -> Attributes {
+pub(super) fn payload(list: Attributes, base: Base, offset: u32, len: u32) -> Attributes {
     let data = Attributes::default()
         .number(1, REGISTER)
         .number(2, base as u32)
@@ -539,7 +548,7 @@ fn load(list: Attributes, register: u32, value: &[u8]) -> Attributes {
 }
 
 /// Looks up the loaded value in a set.
-fn lookup(list: Attributes, set: &str, inverted: bool) -> Attributes {
+pub(super) fn lookup(list: Attributes, set: &str, inverted: bool) -> Attributes {
     let data = Attributes::default()
         .string(1, set)
         .number(2, REGISTER)
@@ -548,7 +557,7 @@ fn lookup(list: Attributes, set: &str, inverted: bool) -> Attributes {
 }
 
 /// Compares the loaded value.
-fn equals(list: Attributes, value: &[u8]) -> Attributes {
+pub(super) fn equals(list: Attributes, value: &[u8]) -> Attributes {
     compare(list, EQUAL, value)
 }
 
@@ -573,6 +582,15 @@ fn has_port(list: Attributes, port: u16, offset: u32) -> Attributes {
         payload(list, Base::Transport, offset, 2),
         &port.to_be_bytes(),
     )
+}
+
+fn is_between(list: Attributes, offset: u32, (first, last): PortRange) -> Attributes {
+    if first == last {
+        return has_port(list, first, offset);
+    }
+    let value = payload(list, Base::Transport, offset, 2);
+    let value = compare(value, AT_LEAST, &first.to_be_bytes());
+    compare(value, AT_MOST, &last.to_be_bytes())
 }
 
 fn port_is_below(list: Attributes, port: u16) -> Attributes {
@@ -637,7 +655,7 @@ fn load_ports(list: Attributes, (first, last): PortRange) -> Attributes {
 }
 
 /// Masks the loaded value with these bits.
-fn masked(list: Attributes, bits: &[u8]) -> Attributes {
+pub(super) fn masked(list: Attributes, bits: &[u8]) -> Attributes {
     masked_and_flipped(list, bits, &vec![0; bits.len()])
 }
 

@@ -14,11 +14,13 @@ pub(crate) enum TablePurpose {
     OuterSources,
     PacketPath,
     Pools,
+    /// That of exclusive interfaces in 0.2.0, which an upgraded member removes.
+    Routed,
     TunnelNat,
 }
 
 impl TablePurpose {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Access,
         Self::FlowLog,
         Self::Masquerade,
@@ -26,6 +28,7 @@ impl TablePurpose {
         Self::OuterSources,
         Self::PacketPath,
         Self::Pools,
+        Self::Routed,
         Self::TunnelNat,
     ];
 
@@ -38,6 +41,7 @@ impl TablePurpose {
             Self::OuterSources => "outer",
             Self::PacketPath => "path",
             Self::Pools => "pools",
+            Self::Routed => "routed",
             Self::TunnelNat => "tunnelnat",
         }
     }

@@ -85,7 +85,13 @@ impl Transaction {
         self.push(NftFamily::Inet, NEW_SET, CREATE, body);
     }
 
-    fn set(&self, table: &str, set: &str, flags: u32, (kind, len): (u32, u32)) -> Attributes {
+    pub(super) fn set(
+        &self,
+        table: &str,
+        set: &str,
+        flags: u32,
+        (kind, len): (u32, u32),
+    ) -> Attributes {
         let id = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);
         let body = named(table, set).number(3, flags).number(4, kind);
         body.number(5, len).number(10, id)

@@ -25,6 +25,7 @@ impl Fake {
         let text = |((prefix, _), target): (&(IpNet, u32), &RouteTarget)| match target {
             RouteTarget::Tun(None) => format!("{prefix}"),
             RouteTarget::Tun(Some(source)) => format!("{prefix} from {source}"),
+            RouteTarget::Sink(_) => format!("{prefix} sink"),
             RouteTarget::Blackhole => format!("{prefix} closed"),
             RouteTarget::Bypass => format!("!{prefix}"),
         };
@@ -108,7 +109,24 @@ impl RouteBackend for Fake {
         Ok(std::mem::take(&mut self.0.borrow_mut().down))
     }
 
-    fn leak_filter(&mut self, _: Option<&[IpNet]>, _: &PrefixMap<PrefixPolicy>) {}
+    fn prepare_other_traffic(&mut self, _: IpNet, _: &[IpNet]) -> (Option<IpAddr>, bool) {
+        (None, true)
+    }
+
+    fn filter_prefixes(&mut self, _: Option<&[IpNet]>, _: (&PrefixMap<PrefixPolicy>, &RuleSet)) {}
+
+    fn filter_rules(&mut self, _: &RuleChange) {}
+
+    fn restore_leak_filter(
+        &mut self,
+        _: (&PrefixMap<PrefixPolicy>, &RuleSet),
+    ) -> Result<bool, HostError> {
+        Ok(false)
+    }
+
+    fn remove_predecessors(&mut self, _: bool) -> Result<(), HostError> {
+        Ok(())
+    }
 }
 
 fn net(text: &str) -> IpNet {

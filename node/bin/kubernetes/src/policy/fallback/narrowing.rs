@@ -312,6 +312,9 @@ impl Terms<'_> {
             });
             own.extend(staying);
         }
+        if cut.contains_key("pass_other_traffic") {
+            self.apply(&[("pass_other_traffic", Rule::Flag(false))], &mut cut, &new);
+        }
         let carries = ["local_ts", "remote_ts"]
             .into_iter()
             .all(|key| self.cut_list((key, Kind::Packets, Absent::Differs), &mut cut, &new));

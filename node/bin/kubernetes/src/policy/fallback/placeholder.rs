@@ -1,7 +1,7 @@
 //! What remains of a connection that has lost its CA, its pool or its Secret. As long as its object
 //! exists, packets for its networks must not leave in the clear.
 
-use super::extent::list;
+use super::{extent::list, networks::is_pass};
 use crate::policy::fragment::Entry;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
@@ -14,7 +14,13 @@ const NOBODY: &str = "closed.invalid";
 const OF_CONNECTION: [&str; 3] = ["local_addrs", "remote_addrs", "proposals"];
 
 /// The keys that decide which packets a child protects.
-const OF_CHILD: [&str; 4] = ["local_ts", "remote_ts", "mode", "mark_out"];
+const OF_CHILD: [&str; 5] = [
+    "local_ts",
+    "remote_ts",
+    "mode",
+    "mark_out",
+    "pass_other_traffic",
+];
 
 fn only(table: &Table, keys: &[&str]) -> Table {
     let mut kept = table.clone();
@@ -38,7 +44,15 @@ pub(in crate::policy) fn placeholder(entry: &Entry, offered: &BTreeSet<&str>) ->
     let children = former.get("children")?.as_table()?.iter();
     let children = Table::from_iter(children.filter_map(|(name, child)| {
         let child = child.as_table().filter(|child| protects(child))?;
-        Some((name.clone(), only(child, &OF_CHILD).into()))
+        let mut kept = only(child, &OF_CHILD);
+        // Without its pool or its NAT, a child must not let more pass than it did.
+        let has_nat = ["snat", "netmap"]
+            .iter()
+            .any(|key| child.contains_key(*key));
+        if !is_pass(child) && (has_nat || !kept.contains_key("pass_other_traffic")) {
+            kept.insert("pass_other_traffic".to_owned(), false.into());
+        }
+        Some((name.clone(), kept.into()))
     }));
     if children.is_empty() {
         return None;

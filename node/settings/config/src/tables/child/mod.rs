@@ -4,8 +4,10 @@ pub(super) mod iptfs;
 mod marks;
 mod mesh;
 mod nat;
+mod selection;
 
 pub(crate) use mesh::Reach;
+pub(crate) use selection::Parent;
 
 use super::dataplane::{DataplaneTable, PlaneKind};
 use crate::{
@@ -25,6 +27,7 @@ use evergate_model::{
 use ipnet::IpNet;
 use iptfs::Bandwidth;
 use marks::SetMark;
+use selection::Selection;
 use std::{net::IpAddr, ops::Range, time::Duration};
 use toml::Spanned;
 
@@ -63,10 +66,15 @@ table! {
         /// their outer addresses (which is what `dynamic` means without virtual addresses);
         /// otherwise use tunnel mode. See [Transport mode](#transport-mode). `"iptfs"`: a tunnel
         /// with [IP-TFS](iptfs-and-wesp.md#ip-tfs) if the peer agrees. `"pass"`: a bypass policy
-        /// instead of a Child SA. Packets from any source to its `remote_ts` follow the host's own
-        /// routes, even if another child's `remote_ts` covers them.
+        /// instead of a Child SA. Packets between its `local_ts`, which is then any address by
+        /// default, and its `remote_ts` [travel in the clear](packet-policy.md#exceptions).
         #[default(Tracked::unset(Mode::Tunnel))]
         mode: Tracked<Mode>,
+        /// Whether [other traffic](packet-policy.md#other-traffic) to and from `remote_ts`, of
+        /// other hosts, protocols or ports, follows the host's routes in the clear. Otherwise it is
+        /// dropped. A new child whose selectors name a protocol or a port must have this key.
+        #[absent("false")]
+        pass_other_traffic: Option<Spanned<bool>>,
         /// Send outer packets of one size at this constant rate, from `"10kbit"` to `"10Gbit"`,
         /// counting their IP headers, and padded where there is nothing to send. The Child SA then
         /// exists with IP-TFS or not at all. Not with `per_cpu_sas`. Without this key, packets are
@@ -267,22 +275,28 @@ keywords!(HwOffload, "a hardware offload mode":
 impl Validator<'_> {
     pub(crate) fn children(
         &mut self,
-        connection: &Spanned<String>,
+        parent: Parent<'_>,
         children: Named<ChildTable>,
         reach: Reach<'_>,
     ) -> Vec<ChildConfig> {
         if children.0.is_empty() {
-            let name = connection.get_ref();
+            let name = parent.name.get_ref();
             let what = format!("connection {name:?} has no children: it carries nothing");
-            self.problem(connection.span(), Severity::Warning, what);
+            self.problem(parent.name.span(), Severity::Warning, what);
         }
         let children = children.0.into_iter();
         children
-            .map(|(name, child)| self.child(name, child, reach))
+            .map(|(name, child)| self.child(parent, name, child, reach))
             .collect()
     }
 
-    fn child(&mut self, name: Spanned<String>, mut c: ChildTable, reach: Reach<'_>) -> ChildConfig {
+    fn child(
+        &mut self,
+        parent: Parent<'_>,
+        name: Spanned<String>,
+        mut c: ChildTable,
+        reach: Reach<'_>,
+    ) -> ChildConfig {
         self.name(&name, "child");
         self.check_plane_support(&c);
         self.check_sides_differ(&c);
@@ -294,19 +308,13 @@ impl Validator<'_> {
             let what = "a Child SA that is closed for inactivity stays down, expected start_action = \"trap\" to bring it back";
             self.problem(c.inactivity.span(), Severity::Warning, what);
         }
+        let Selection {
+            local_ts,
+            remote_ts,
+            pass_from,
+            pass_other_traffic,
+        } = self.child_selection(parent, &name, &c);
         let esp_proposals = self.esp_proposals(&c.replay_window, c.esp_proposals);
-        let mut local_ts = c.local_ts.value;
-        let mut remote_ts = c.remote_ts.value;
-        if c.mode.value == Mode::Pass {
-            let is_fixed = |t: &SelectorTemplate| matches!(t, SelectorTemplate::Fixed(_));
-            if !remote_ts.iter().all(is_fixed) || start_action != StartAction::None {
-                let what = "mode is \"pass\": remote_ts bypasses the tunnels, expected networks in remote_ts and no start_action";
-                self.error(c.mode.span(), what);
-            }
-            // Nothing is negotiated for a pass child. Like local networks, these are excluded from
-            // the peers' selectors.
-            local_ts = std::mem::take(&mut remote_ts);
-        }
         let is_life_time_strict = c.life_time.is_some();
         let (life_time, rand_time) =
             self.child_margins("time", c.rekey_time, c.life_time, c.rand_time);
@@ -318,6 +326,8 @@ impl Validator<'_> {
             name: name.into_inner(),
             local_ts,
             remote_ts,
+            pass_other_traffic,
+            pass_from,
             mode,
             esp_proposals: esp_proposals.into(),
             wesp: c.wesp.value,
@@ -514,6 +524,8 @@ impl Exporter<'_> {
             name: _,
             local_ts,
             remote_ts,
+            pass_other_traffic: _,
+            pass_from,
             mode,
             esp_proposals,
             wesp,
@@ -539,13 +551,14 @@ impl Exporter<'_> {
             updown,
         } = child.clone();
         let (mode, iptfs) = match mode {
-            _ if remote_ts.is_empty() => (Mode::Pass, IptfsSettings::default()),
+            _ if child.is_pass() => (Mode::Pass, IptfsSettings::default()),
             ChildMode::Tunnel => (Mode::Tunnel, IptfsSettings::default()),
             ChildMode::Transport => (Mode::Transport, IptfsSettings::default()),
             ChildMode::Iptfs(settings) => (Mode::Iptfs, settings),
         };
         let (local_ts, remote_ts) = match mode {
-            Mode::Pass => (Tracked::unset(vec![DYNAMIC]), local_ts),
+            Mode::Pass if pass_from.is_empty() => (Tracked::unset(vec![DYNAMIC]), local_ts),
+            Mode::Pass => (Tracked::set(pass_from), local_ts),
             _ if connection.is_mesh(child) => (
                 Tracked::set(local_ts),
                 mesh::unname_hosts(remote_ts, &connection.remote_addrs),
@@ -587,6 +600,7 @@ impl Exporter<'_> {
             local_ts,
             remote_ts: Tracked::set(remote_ts),
             mode: Tracked::set(mode),
+            pass_other_traffic: selection::stated(child, connection).map(unplaced),
             iptfs_bandwidth: iptfs
                 .is_paced()
                 .then(|| unplaced(Bandwidth(kbit_per_second))),

@@ -32,6 +32,7 @@ use evergate_host::{
     hop::Hop,
     protection::ProtectedPrefix,
     routes::{PrefixPolicy, prefix_policies},
+    rule_set::{RuleChange, RuleSet},
 };
 use evergate_model::prefix::PrefixMap;
 use evergate_sync::Mutex;
@@ -109,6 +110,8 @@ struct Interface {
 struct Rules {
     /// The prefixes of the leak filter.
     protected: PrefixMap<PrefixPolicy>,
+    /// Its rules on five fields.
+    selective: RuleSet,
     /// The destinations for which the guard has rules.
     guarded: Vec<IpNet>,
     obstacles: FastPathObstacles,
@@ -196,6 +199,11 @@ impl FastPath {
         });
     }
 
+    /// Follows [`DataPlane::change_rules`](crate::DataPlane::change_rules).
+    pub(crate) fn change_rules(&self, change: &RuleChange) {
+        self.change(|rules| rules.selective.apply(change));
+    }
+
     /// Follows [`DataPlane::guard`](crate::DataPlane::guard).
     pub(crate) fn guard(&self, guard: &GuardRules) {
         let guarded = guard.destinations();
@@ -240,6 +248,11 @@ impl Rules {
     fn screens(&self, destination: IpAddr) -> bool {
         let narrowest = self.protected.around(destination.into()).next();
         matches!(narrowest, Some((_, PrefixPolicy::Protect(_))))
+            || self
+                .selective
+                .overlapping(destination.into())
+                .next()
+                .is_some()
             || self.guarded.iter().any(|net| net.contains(&destination))
     }
 }

@@ -4,7 +4,7 @@
 //! packet without options or extension headers. Of these it takes:
 //! - on an outer interface, ESP to an address of this host, plain or at the NAT port;
 //! - on an inner interface, TCP, UDP and ICMP to a protected address, if the packet fits the tunnel
-//!   device and has a hop left.
+//!   device and has a hop left. A packet from a protected address is left to the leak filter.
 //!
 //! Everything else goes on to the kernel. The program copies headers to its stack, because
 //! comparing pointers into the packet needs `CAP_PERFMON` on some kernels.
@@ -43,7 +43,8 @@ pub(crate) enum Side {
     Inner,
 }
 
-/// What a destination address is to the program. The longest prefix decides.
+/// What an address is to the program. The longest prefix decides. Those after `Local` are behind
+/// tunnels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
     /// An exception within a protected prefix.
@@ -52,6 +53,8 @@ pub(super) enum Destination {
     Local,
     /// An address behind a tunnel.
     Protected,
+    /// Likewise, but only the leak filter knows which packets may travel in the clear.
+    Selective,
 }
 
 /// The settings of an interface's program.
@@ -260,7 +263,7 @@ impl Builder {
         self.code.call(XDP_GET_BUFF_LEN);
         self.code.set(LENGTH, R0);
         self.code.store(KEY, 0);
-        self.look_up(settings);
+        self.look_up(settings, self.pass);
         self.code.set(SETTINGS, R0);
         self.copy(0, ETHERNET, ETHERNET_LEN);
         for at in [0, 2, 4] {
@@ -283,25 +286,34 @@ impl Builder {
             code.compute(And, R0, 0x3fff);
             code.jump_if(R0, Unequal, 0, self.pass);
         }
+        self.address_key(family, family.source + family.address_len);
+        self.look_up(&destinations.0, self.pass);
+        let code = &mut self.code;
+        code.load(Byte, R0, (R0, 0));
+        code.jump_if(R0, Equal, Destination::Local as i32, local);
+        code.jump_if(R0, Unequal, Destination::Protected as i32, self.pass);
+        let ordinary = code.label();
+        self.address_key(family, family.source);
+        self.look_up(&destinations.0, ordinary);
+        let code = &mut self.code;
+        code.load(Byte, R0, (R0, 0));
+        code.jump_if(R0, Above, Destination::Local as i32, self.pass);
+        code.place(ordinary);
+    }
+
+    /// Makes the key for the address at this offset of the IP header.
+    fn address_key(&mut self, family: &Family, address: i16) {
+        let code = &mut self.code;
         code.store(KEY, 32 + 8 * i32::from(family.address_len));
         code.store(KEY + 4, family.ethertype);
         for at in [0, 4, 8, 12] {
             if at < family.address_len {
-                code.load(
-                    Word,
-                    R0,
-                    (Stack, IP + family.source + family.address_len + at),
-                );
+                code.load(Word, R0, (Stack, IP + address + at));
                 code.store(KEY + 8 + at, R0);
             } else {
                 code.store(KEY + 8 + at, 0);
             }
         }
-        self.look_up(&destinations.0);
-        let code = &mut self.code;
-        code.load(Byte, R0, (R0, 0));
-        code.jump_if(R0, Equal, Destination::Local as i32, local);
-        code.jump_if(R0, Unequal, Destination::Protected as i32, self.pass);
     }
 
     /// Checks a packet for a tunnel.
@@ -388,11 +400,11 @@ impl Builder {
         self.code.jump_if(R0, Unequal, 0, self.pass);
     }
 
-    /// Points `R0` to the value for the key in the stack. Without one, the frame is passed.
-    fn look_up<const K: usize, const V: usize>(&mut self, map: &Map<K, V>) {
+    /// Points `R0` to the value for the key in the stack. Without one, jumps to `missing`.
+    fn look_up<const K: usize, const V: usize>(&mut self, map: &Map<K, V>, missing: Label) {
         self.code.set_to_map(R1, map.descriptor());
         self.code.set_to_stack(R2, KEY);
         self.code.call(MAP_LOOKUP_ELEM);
-        self.code.jump_if(R0, Equal, 0, self.pass);
+        self.code.jump_if(R0, Equal, 0, missing);
     }
 }

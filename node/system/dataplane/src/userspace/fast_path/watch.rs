@@ -204,8 +204,14 @@ impl FastPathWatch {
     fn enter(&mut self, fast_path: &FastPath, map: &Destinations) -> io::Result<()> {
         let mut wanted = HashMap::new();
         if !self.shared.config.fast_path_inner.is_empty() {
-            for (prefix, policy) in fast_path.rules.lock().protected.iter() {
+            let rules = fast_path.rules.lock();
+            let selective = rules.selective.networks();
+            wanted.extend(selective.map(|prefix| (prefix, Destination::Selective)));
+            for (prefix, policy) in rules.protected.iter() {
                 let what = match policy {
+                    PrefixPolicy::Protect(_) if rules.selective.passes_some_of(prefix) => {
+                        Destination::Selective
+                    }
                     PrefixPolicy::Protect(_) => Destination::Protected,
                     PrefixPolicy::Bypass => Destination::Kernel,
                 };
