@@ -84,8 +84,7 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
     table
 }
 
-/// Our bypass is a route, so it knows only the destination. It is kept where that is what was
-/// meant: for any source, or within one network.
+/// A bypass without sources would be wider here than it was meant, and is left out.
 fn shunt(section: &mut Section, table: &mut Table) {
     let mut take = |key| section.take(key).map(|s| s.value).unwrap_or_default();
     let mode = take("mode");
@@ -101,12 +100,10 @@ fn shunt(section: &mut Section, table: &mut Table) {
         section.remark(LeftOut, "there are no drop policies: use the firewall");
     } else if !action.contains("trap") {
         section.remark(LeftOut, "the source does not install this bypass");
-    } else if sources.iter().chain(&destinations).any(|s| s.contains('[')) {
-        section.remark(LeftOut, "a bypass would apply to all protocols and ports");
-    } else if sources == destinations && !sources.iter().all(is_everything) {
-        section.remark(Changed, "the bypass applies to packets from any source");
-    } else if !sources.iter().all(is_everything) {
+    } else if sources.iter().any(|s| ["", "dynamic"].contains(&&s[..])) {
         section.remark(LeftOut, "a bypass would apply to packets from any source");
+    } else if !sources.iter().all(is_everything) {
+        table.list("local_ts", &sources);
     }
     // Nothing is negotiated, so the settings of SAs have no effect.
     let keeps = |s: &Setting| {

@@ -66,10 +66,15 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     let hosts = local.iter().filter_map(|address| address.parse().ok());
     identities.extend(hosts.map(Identity::Address));
     for mut child in child::narrowest_first(children) {
-        if !child::is_shunt(&child) {
+        let is_tunnel = !child::is_shunt(&child);
+        if is_tunnel {
             selectors::review(&mut child, has_pools);
         }
-        let child = child::translate(child, &table.key, can_initiate);
+        let passes = is_tunnel && selectors::has_other_traffic(&child, has_pools);
+        let mut child = child::translate(child, &table.key, can_initiate);
+        if passes {
+            child.plain("pass_other_traffic", true);
+        }
         table.children.push(child);
     }
     table.notes = finish(section, Place::Connection);

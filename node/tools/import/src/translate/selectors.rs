@@ -1,5 +1,6 @@
-//! The meaning of a child's selectors for routing. The source protects what a Child SA or a trap
-//! covers, by source and destination. We route all of `remote_ts` into the tunnel, from the start.
+//! The meaning of a child's selectors. The source protects what they name, and leaves all other
+//! traffic alone; with `pass_other_traffic` so do we. But we protect it from the start, whereas the
+//! source needs a Child SA or a trap.
 
 use super::interfaces::{DEVICE, NO_ROUTES};
 use crate::{
@@ -39,8 +40,16 @@ pub(super) fn review(child: &mut Section, has_pools: bool) {
         child.set(setting.reworded("remote_ts", "dynamic"));
         "each peer gets only its virtual address, or the default route would lead into the tunnel"
     } else {
-        "the default route leads into the tunnel, also while that is down, and packets from \
-         outside local_ts are dropped: exempt networks by a child with mode = \"pass\""
+        "the default route leads into the tunnel for packets from local_ts, also while that is \
+         down: exempt networks by a child with mode = \"pass\""
     };
     child.note(&setting, Changed, why);
+}
+
+/// Whether the host's routes can take other traffic to a child's remote networks. They do not lead
+/// to the addresses of pools, and an interface gets only what is routed into it.
+pub(super) fn has_other_traffic(child: &Section, has_pools: bool) -> bool {
+    let mut remote = child.value("remote_ts").unwrap_or("dynamic").split(',');
+    let is_fixed = |ts: &str| matches!(ts.trim().parse(), Ok(SelectorTemplate::Fixed(_)));
+    child.get(DEVICE).is_none() && (!has_pools || remote.all(is_fixed))
 }

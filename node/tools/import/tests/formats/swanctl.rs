@@ -301,17 +301,41 @@ fn a_bypass_is_kept_only_where_it_is_no_wider_than_meant() {
         ("0.0.0.0/0", "10.1.0.0/24", "trap", 1),
         ("10.1.0.0/24", "10.1.0.0/24", "trap", 1),
         ("10.1.0.0/24", "10.1.0.0/24", "none", 0),
-        ("10.1.0.5", "0.0.0.0/0", "trap", 0),
-        ("0.0.0.0/0", "0.0.0.0/0[tcp/22]", "trap", 0),
+        ("10.1.0.5", "0.0.0.0/0", "trap", 1),
+        ("dynamic", "0.0.0.0/0", "trap", 0),
+        ("0.0.0.0/0", "0.0.0.0/0[tcp/22]", "trap", 1),
     ] {
         let done = Host::new(None).import(&format!(
             "connections {{ a {{ children {{ c {{ mode = pass\n local_ts = {local}
              remote_ts = {remote}\n start_action = {action} }} }} }} }}"
         ));
         assert_eq!(done.children(), kept, "{}", done.import.policy);
+        for child in done.policy.connections.iter().flat_map(|c| &c.children) {
+            let sources = Vec::from_iter((local != "0.0.0.0/0").then(|| local.parse().unwrap()));
+            assert_eq!(child.pass_from, sources);
+            assert_eq!(child.local_ts, [remote.parse().unwrap()]);
+        }
         let us = [192, 0, 2, 2].into();
         let peer = [192, 0, 2, 1].into();
         assert!(!done.policy.connections.iter().any(|c| c.covers(us, peer)));
+    }
+}
+
+#[test]
+fn other_traffic_passes_as_in_the_source_unless_it_is_for_a_pool() {
+    for (pools, remote, passes) in [
+        ("", "10.1.0.0/24", true),
+        ("", "dynamic[tcp/5432]", true),
+        ("pools = p", "dynamic[tcp/5432]", false),
+    ] {
+        let done = Host::new(None).import(&format!(
+            "connections {{ a {{ {pools}\n local {{ auth = psk }} remote {{ auth = psk }}
+             children {{ c {{ remote_ts = {remote} }} }} }} }}
+             pools {{ p {{ addrs = 10.9.0.0/24 }} }}
+             secrets {{ ike {{ secret = \"a key that is long enough\" }} }}"
+        ));
+        let child = &done.policy.connections[0].children[0];
+        assert_eq!(child.pass_other_traffic, passes, "{}", done.import.policy);
     }
 }
 
