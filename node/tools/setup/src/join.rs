@@ -96,12 +96,11 @@ pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     }
     if !is_arbiter {
         super::firewall::set_up(host, true, has_portal)?;
+        // The member reads the console's port when it starts.
+        console::set_up(host, name, &[]);
     }
     if !host.starts() {
         service::say_not_started();
-        if !is_arbiter {
-            console::set_up(host, name, &[]);
-        }
         return pending.finish();
     }
     let started = service::start(match is_arbiter {
@@ -111,9 +110,6 @@ pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     started.context(
         "the member has not joined. The members must be able to connect to it; correct the cause, and run this command again",
     )?;
-    if !is_arbiter {
-        console::set_up(host, name, &[]);
-    }
     files::forget_first_start()?;
     pending.finish()?;
     match is_arbiter {
