@@ -61,8 +61,6 @@ config:
   dataplane:
     # kube-proxy and network plugins keep their own marks in the bits above these.
     mark: 0xe6/0xff
-    # A node that a member has left routes the protected prefixes like any other node.
-    keep_closed: false
   limits: {}
   telemetry: {}
 

@@ -171,7 +171,7 @@ spec:
                       minimum: 1.0
                       type: integer
                     mode:
-                      description: "`\"transport\"`: omit the inner IP header if both ends agree and the Child SA is between their outer addresses (which is what `dynamic` means without virtual addresses); otherwise use tunnel mode. See Transport mode. `\"iptfs\"`: a tunnel with IP-TFS if the peer agrees. `\"pass\"`: a bypass policy instead of a Child SA. Packets from any source to its `remote_ts` follow the host's own routes, even if another child's `remote_ts` covers them. Default: \"tunnel\"."
+                      description: "`\"transport\"`: omit the inner IP header if both ends agree and the Child SA is between their outer addresses (which is what `dynamic` means without virtual addresses); otherwise use tunnel mode. See Transport mode. `\"iptfs\"`: a tunnel with IP-TFS if the peer agrees. `\"pass\"`: a bypass policy instead of a Child SA. Packets between its `local_ts`, which is then any address by default, and its `remote_ts` travel in the clear. Default: \"tunnel\"."
                       enum:
                       - tunnel
                       - transport
@@ -183,6 +183,9 @@ spec:
                         type: string
                       description: "One-to-one NAT: networks of ours, each with the prefix of the same length in `local_ts` that the peer sees in its place: `{ \"10.0.0.0/24\" = \"172.31.1.0/24\" }`."
                       type: object
+                    passOtherTraffic:
+                      description: "Whether other traffic to and from `remote_ts`, of other hosts, protocols or ports, follows the host's routes in the clear. Otherwise it is dropped. A new child whose selectors name a protocol or a port must have this key. Default: false."
+                      type: boolean
                     perCpuSas:
                       description: "If the peer agrees, negotiate a Child SA for each CPU (RFC 9611), so that its traffic can use all of them. Default: false."
                       type: boolean

@@ -1,6 +1,7 @@
 //! The directory that the containers of a pod share.
 
 use anyhow::Context;
+use evergate_config::OPENING_PERMIT;
 use std::{
     env, fs,
     io::Write,
@@ -25,6 +26,11 @@ impl RunDirectory {
     /// The member's administration socket.
     pub(crate) fn admin_socket(&self) -> PathBuf {
         self.path.join("admin.sock")
+    }
+
+    /// The file that lets the member open its node when it stops.
+    pub(crate) fn opening_permit(&self) -> PathBuf {
+        self.admin_socket().with_file_name(OPENING_PERMIT)
     }
 
     /// The socket on which the controller hears that the pod stops.

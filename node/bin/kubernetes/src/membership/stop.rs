@@ -2,15 +2,16 @@
 
 use super::scale::remove;
 use crate::{
-    api::ApiServer,
-    files::RunDirectory,
+    api::{ApiError, ApiServer},
+    files::{RunDirectory, write_private},
     member::{LocalMember, within},
     release::Pod,
 };
 use anyhow::{Context, ensure};
 use evergate_catalog::log;
 use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, Member, MemberStage};
-use std::{fs, time::Duration};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use std::{fs, path::PathBuf, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
@@ -57,6 +58,7 @@ pub(crate) struct Departure {
     name: String,
     /// Whether peers reach the member through a Service.
     is_endpoint: bool,
+    opening_permit: PathBuf,
 }
 
 impl Departure {
@@ -77,6 +79,7 @@ impl Departure {
             member: member.clone(),
             name: pod.name.clone(),
             is_endpoint,
+            opening_permit: directory.opening_permit(),
         })
     }
 
@@ -96,13 +99,25 @@ impl Departure {
 
     async fn depart(&self) -> anyhow::Result<()> {
         let release = &self.api.release;
-        match self.api.replicas().await {
+        let replicas = |set: StatefulSet| u32::try_from(set.spec?.replicas?).ok();
+        match self.api.stateful_set().await.map(|set| set.map(replicas)) {
+            Ok(None) => self.open_node(),
+            // An uninstallation may take the rights away first.
+            Err(ApiError::Denied(..)) => self.open_node().and(self.drain().await),
             // All members stop, so none could take the gateways.
-            Ok(0) => Ok(()),
-            Ok(replicas) if release.is_surplus(&self.name, replicas) => self.leave(replicas).await,
+            Ok(Some(None | Some(0))) => Ok(()),
+            Ok(Some(Some(replicas))) if release.is_surplus(&self.name, replicas) => {
+                self.leave(replicas).await?;
+                self.open_node()
+            }
             // Staying a member is the safe guess without the API: the leader can still remove it.
             _ => self.drain().await,
         }
+    }
+
+    /// Lets the member remove its protection when it stops, since no successor will come.
+    fn open_node(&self) -> anyhow::Result<()> {
+        write_private(&self.opening_permit, &[])
     }
 
     /// Leaves the cluster. The pod keeps voting until then, so any number of pods can stop at once.
