@@ -13,6 +13,7 @@ mod kernel_peer;
 pub(crate) mod kernel_plane;
 mod narrow_and_strict_hosts;
 mod newer_kernel;
+mod packet_policy;
 mod per_cpu;
 mod protocols;
 mod replay;
