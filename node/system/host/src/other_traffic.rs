@@ -15,7 +15,7 @@ use crate::{
 };
 use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
-use std::{collections::BTreeSet, fs::File, io, net::IpAddr, os::fd::AsFd};
+use std::{collections::BTreeMap, fs::File, io, net::IpAddr, os::fd::AsFd};
 
 /// That of Ethernet, which the host's routes usually have.
 const SINK_MTU: u32 = 1500;
@@ -59,8 +59,8 @@ pub(crate) fn remove_sink(netlink: &mut Netlink, tun: &str) -> Result<(), HostEr
 pub(crate) struct HostRoutes {
     routes: RouteLookup,
     mark: u32,
-    /// The links whose reverse path filters were examined.
-    examined: BTreeSet<u32>,
+    /// The links on which cleartext from protected prefixes arrives, each with one of its senders.
+    senders: BTreeMap<u32, IpAddr>,
 }
 
 impl HostRoutes {
@@ -69,8 +69,13 @@ impl HostRoutes {
         Ok(Self {
             routes: RouteLookup::open()?,
             mark,
-            examined: BTreeSet::new(),
+            senders: BTreeMap::new(),
         })
+    }
+
+    /// Loosens the reverse path filters that another program has made strict again.
+    pub(crate) fn restore(&self) {
+        reverse_path::let_in(&Vec::from_iter(self.senders.values().copied()), self.mark);
     }
 
     /// Lets cleartext from a prefix through the reverse path filter, and returns the source for the
@@ -82,7 +87,9 @@ impl HostRoutes {
             _ => prefix.hosts().next()?,
         };
         let route = self.routes.route(host, self.mark);
-        if host.is_ipv4() && route.is_some_and(|route| self.examined.insert(route.device)) {
+        if host.is_ipv4()
+            && route.is_some_and(|route| self.senders.insert(route.device, host).is_none())
+        {
             reverse_path::let_in(&[host], self.mark);
         }
         let narrow = protected.iter().filter(|net| net.prefix_len() > 0);

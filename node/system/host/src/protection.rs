@@ -304,7 +304,11 @@ impl<K: RouteBackend> RouteProtection<K> {
         let Some(policy) = whole.or(of_rules) else {
             return Vec::new();
         };
-        let routes = routes::desired(prefix, policy, &self.hints, self.metric);
+        let hints = match whole.is_some() || self.rules.wants_hint(prefix) {
+            true => &self.hints,
+            false => &Hints::default(),
+        };
+        let routes = routes::desired(prefix, policy, hints, self.metric);
         if policy == PrefixPolicy::Bypass || (whole.is_some() && !self.rules.passes_some_of(prefix))
         {
             return routes;

@@ -1,7 +1,7 @@
 //! The rules on five fields, which a member has beside its protected prefixes. No I/O.
 
 use evergate_model::{
-    packet_rule::{Action, Local, LocalSide, PacketRule},
+    packet_rule::{Action, Local, LocalSide, PacketRule, Service},
     prefix::PrefixMap,
 };
 use ipnet::IpNet;
@@ -82,12 +82,20 @@ impl RuleSet {
         overlapping.next().is_some()
     }
 
-    /// The local networks from which packets to this very prefix are protected.
+    /// Whether the host's own packets to this very prefix should get the source that its tunnel
+    /// prefers. Not for a tunnel of a network that carries only some of them: the others would
+    /// leave in the clear with an inner address.
+    pub(crate) fn wants_hint(&self, prefix: IpNet) -> bool {
+        let mut rules = self.protecting.get(prefix).into_iter().flatten();
+        rules.any(|rule| rule.local == Local::Host || rule.service == Service::ANY)
+    }
+
+    /// The local networks from which all packets to this very prefix are protected.
     pub(crate) fn sources_for(&self, prefix: IpNet) -> impl Iterator<Item = IpNet> {
         let rules = self.protecting.get(prefix).into_iter().flatten();
         rules.filter_map(|rule| match rule.local {
-            Local::Network(net) => Some(net),
-            Local::Host => None,
+            Local::Network(net) if rule.service == Service::ANY => Some(net),
+            _ => None,
         })
     }
 }

@@ -6,9 +6,16 @@ use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::{io, os::fd::AsFd, time::Duration};
 
-/// Multicast groups of rtnetlink: links, and addresses, routes and rules of both families. A link
-/// that goes down removes its IPv4 routes without notification.
-const GROUPS: [u32; 7] = [1, 5, 7, 8, 9, 11, 19];
+/// Multicast groups of rtnetlink: links; addresses, routes and rules of both families; and the
+/// settings of IPv4. A link that goes down removes its IPv4 routes without notification.
+const GROUPS: [u32; 8] = [1, 5, 7, 8, 9, 11, 19, 24];
+
+/// The message about one changed setting of a link: its type, the offsets of the setting's number
+/// and of its value, and the number of `rp_filter`.
+const NEW_SETTING: u16 = 80;
+const SETTING: usize = HEADER + 14;
+const SETTING_VALUE: usize = HEADER + 16;
+const RP_FILTER: u16 = 3;
 
 /// Layout of `netlink` messages: header length, and offsets of the originating port, a route's
 /// protocol, and an address's or link's device.
@@ -169,6 +176,16 @@ impl NetworkWatch {
                 network: by_others,
                 ..own
             },
+            // A filter that was loosened may have become strict again.
+            NEW_SETTING
+                if message.get(SETTING..SETTING_VALUE) == Some(&RP_FILTER.to_ne_bytes())
+                    && number(SETTING_VALUE) == Some(1) =>
+            {
+                NetworkChanges {
+                    own: true,
+                    ..network
+                }
+            }
             // If such an address is new, its local route is reported too.
             libc::RTM_NEWADDR if is_renewable(message) && number(DEVICE) != self.device => {
                 NetworkChanges::default()

@@ -11,6 +11,7 @@ use evergate_cluster_tests::Result;
 use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::raw::Random;
 use evergate_cluster_tests::sa::Endpoint;
+use std::collections::HashSet;
 
 const PACKETS: usize = 400;
 const FAST_PATH: &str = "fast_path = ['up0']\nfast_path_inner = ['in0']";
@@ -37,15 +38,15 @@ fn many_policies_agree_with_the_kernel() -> Result<()> {
 
 /// Draws packets, and returns them with their fates at a member whose tunnels are up.
 fn ask_the_kernel(policy: &Policy, random: &mut Random) -> Result<(Vec<Packet>, Vec<Fate>)> {
-    let mut packets = (0..PACKETS)
-        .map(|_| draw_packet(random))
-        .collect::<Result<Vec<_>>>()?;
+    // The peer would join the datagrams of one flow, so each flow has one.
+    let drawn = (0..PACKETS).map(|_| draw_packet(random));
+    let mut packets = drawn.collect::<Result<Vec<_>>>()?;
+    let mut flows = HashSet::new();
+    packets.retain(|packet| flows.insert(*packet));
     let mut oracle = Crossing::new()?;
-    let all = oracle.fates(&packets, &[Fate::Passed; PACKETS])?;
-    ensure!(
-        all == [Fate::Passed; PACKETS],
-        "packets are lost without any policy"
-    );
+    let passed = vec![Fate::Passed; packets.len()];
+    let is_sound = oracle.fates(&packets, &passed)? == passed;
+    ensure!(is_sound, "packets are lost without any policy");
     let mut ask = |differences| {
         let commands = policy.xfrm(differences);
         let commands = Vec::from_iter(commands.iter().map(String::as_str));

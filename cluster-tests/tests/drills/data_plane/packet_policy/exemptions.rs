@@ -42,7 +42,7 @@ fn a_default_route_locks_nobody_out_and_our_network_counts_only_on_its_link() ->
         .on("gw", || Ok(UdpSocket::bind("10.10.2.1:53")?))?;
     own.set_read_timeout(Some(secs(20)))?;
     for (to, verdict) in [
-        ("192.0.2.2:22", "not protected"),
+        ("192.0.2.2:22", "passes gw in the clear"),
         ("10.10.2.10:22", "no Child SA"),
     ] {
         let said = format!("{:?}", gateway.ctl(&["trace", "198.51.100.1", to]));
@@ -164,6 +164,80 @@ fn source_nat_and_a_new_name_of_the_device_open_nothing() -> Result<()> {
     gateway.offline(&["cleanup"])?;
     let state = left(&crossing)?;
     ensure!(!state.contains("second"), "{state}");
+    crossing.lab.passed();
+    Ok(())
+}
+
+#[drill]
+fn a_packet_that_passes_takes_no_vxlan_packet_past_the_tunnel() -> Result<()> {
+    let mut crossing = Crossing::new()?;
+    let overlay = [
+        "link add overlay type vxlan id 1 remote 10.40.0.1 dstport 4789",
+        // It must send nothing of its own.
+        "link set overlay addrgenmode none",
+        "link set overlay up",
+        "route add 10.20.0.0/16 dev overlay",
+        "neighbour add 10.20.0.1 dev overlay lladdr 02:00:00:00:00:01",
+    ];
+    crossing.lab.ip_batch("gw", &overlay)?;
+    let whole = "[connections.c.children.underlay]\nremote_ts = ['10.40.0.1']\n";
+    let tables = child("10.10.2.10", "10.20.0.0/16", "pass_other_traffic = true") + whole;
+    let gateway = member(&crossing.lab, GATEWAY, "", &tables)?;
+    expect(
+        &mut crossing,
+        &[("10.10.2.70:7", "10.20.0.1:7", OUT, Dropped)],
+    )?;
+    until(secs(20), "the VXLAN packet enters the tunnel", || {
+        Ok(gateway.status()?["data_plane"]["drops"]["no_child"].as_u64() > Some(0))
+    })?;
+    crossing.lab.passed();
+    Ok(())
+}
+
+#[drill]
+fn a_hosts_other_traffic_has_its_own_source_and_outlasts_a_strict_filter() -> Result<()> {
+    let mut crossing = Crossing::new()?;
+    let tables = child(
+        "10.10.2.0/25",
+        "10.20.0.0/16[udp/7]",
+        "pass_other_traffic = true",
+    );
+    let _gateway = member(&crossing.lab, GATEWAY, "", &tables)?;
+    let unbound = crossing
+        .lab
+        .on("gw", || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    unbound.connect("10.20.0.1:8")?;
+    let source = unbound.local_addr()?.ip();
+    ensure!(source.to_string() == "192.0.2.2", "its source is {source}");
+    crossing
+        .lab
+        .sysctl("gw", &["net.ipv4.conf.all.rp_filter=1"])?;
+    until(secs(20), "other traffic arrives", || {
+        let packet = Packet::udp("192.0.2.2:7", "10.20.0.1:8", IN)?;
+        Ok(crossing.fates(&[packet], &[])? == [Passed])
+    })?;
+    crossing.lab.passed();
+    Ok(())
+}
+
+#[drill]
+fn a_default_route_without_other_traffic_drops_only_what_is_for_our_side() -> Result<()> {
+    let mut crossing = Crossing::new()?;
+    // No answer can leave, so the gateway's socket is asked directly.
+    let _gateway = member(
+        &crossing.lab,
+        GATEWAY,
+        "",
+        &child("10.10.2.0/25", "0.0.0.0/0", ""),
+    )?;
+    let bind = |host, at| crossing.lab.on(host, || Ok(UdpSocket::bind(at)?));
+    let (own, far) = (bind("gw", "0.0.0.0:53")?, bind("peer1", "192.0.2.1:0")?);
+    own.set_read_timeout(Some(secs(20)))?;
+    far.send_to(b"inner", "10.10.2.1:53")?;
+    far.send_to(b"outer", "192.0.2.2:53")?;
+    let mut first = [0; 5];
+    own.recv(&mut first)?;
+    ensure!(&first == b"outer", "cleartext has reached our side");
     crossing.lab.passed();
     Ok(())
 }

@@ -46,7 +46,7 @@ pub(super) enum Fate {
     Dropped,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Packet {
     pub(super) local: SocketAddr,
     pub(super) remote: SocketAddr,

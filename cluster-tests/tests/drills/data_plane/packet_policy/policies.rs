@@ -214,20 +214,7 @@ impl Policy {
                     ..*child
                 };
                 let block = "priority 3 action block";
-                blocking.extend(whole.xfrm(EVERYTHING[child.family], block, &BOTH[..1]));
-                let tunnels = self.0.iter().filter(|c| c.kind != Kind::Pass);
-                for other in tunnels {
-                    let ours = match other.local {
-                        DYNAMIC => OWN[child.family].to_vec(),
-                        network => {
-                            Vec::from_iter((other.family == child.family).then_some(network))
-                        }
-                    };
-                    blocking.extend(
-                        ours.iter()
-                            .flat_map(|net| whole.xfrm(net, block, &BOTH[1..])),
-                    );
-                }
+                blocking.extend(whole.xfrm(EVERYTHING[child.family], block, &BOTH));
             }
         }
         // Of two policies with one selector, the later one stays.

@@ -6,20 +6,22 @@
 
 use super::{
     Surroundings,
-    layout::{Layout, family_of},
-    names::{DESTINATIONS, EXCEPTIONS, GATEWAYS, NETS, ROUTED, UNPROTECTED, hash_set},
-    tuples::{Role, Tuple, Tuples},
+    layout::{Layout, NEIGHBOURS, family_of},
+    matches::{
+        Direction, Rule, addresses, combined, discovery, later_fragment, listed, of_host, service,
+    },
+    names::{DESTINATIONS, EXCEPTIONS, NETS, ROUTED, UNPROTECTED, hash_set},
+    tuples::{Role, Tuples},
 };
 use crate::{
     ProtectionConfig,
-    nftables::{ADDRESS_OFFSETS, Base, Expression as E, FAMILIES, Hook, Origin, Prefix, within},
+    nftables::{Base, Expression as E, FAMILIES, Hook, Origin, Prefix, within},
 };
 use evergate_model::{
-    packet_rule::{ANY_PORT, Local, Ports, Service},
-    selector::{ICMP, ICMPV6, MOBILITY, has_message_types},
+    packet_rule::Local,
+    selector::{ICMP, ICMPV6},
 };
 use ipnet::IpNet;
-use std::ops::RangeInclusive;
 
 const PREROUTING: u32 = 0;
 const FORWARD: u32 = 2;
@@ -38,8 +40,6 @@ const TCP: u8 = 6;
 const UDP: u8 = 17;
 /// ESP and WESP.
 const ESP: [u8; 2] = [50, 141];
-/// Neighbour discovery message types (RFC 4861 §4).
-const DISCOVERY: RangeInclusive<u8> = 133..=137;
 
 /// The ICMP of a family: its protocol, its errors about a path, and the offsets of the quoted
 /// packet's protocol and ports. Outer packets have no options.
@@ -65,27 +65,8 @@ const ICMPS: [Icmp; 2] = [
     },
 ];
 
-type Rule<'a> = Vec<E<'a>>;
-
 /// A chain: its name, its hook if it is a base chain, and its rules.
 pub(super) type Chain<'a> = (&'static str, Option<Hook>, Vec<Rule<'a>>);
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    In,
-    Out,
-}
-
-impl Direction {
-    /// The offsets of the local and the remote address, in the family with index `i`.
-    fn addresses(self, i: usize) -> (u32, u32) {
-        let (source, destination) = ADDRESS_OFFSETS[i];
-        match self {
-            Self::In => (destination, source),
-            Self::Out => (source, destination),
-        }
-    }
-}
 
 /// The ends of the rules that [decide](Chains::decide).
 struct Verdicts<'a> {
@@ -95,6 +76,8 @@ struct Verdicts<'a> {
     whole: Rule<'a>,
     /// For a packet that a rule protects.
     protected: Rule<'a>,
+    /// For a packet that nothing covers, if anything is to happen.
+    other: Option<Rule<'a>>,
 }
 
 /// The optional expressions that the kernel has.
@@ -143,9 +126,7 @@ impl<'a> Chains<'a> {
         all.extend(self.outbound());
         if self.tuples.has(Role::Protect) || self.tuples.has(Role::Pass) {
             all.extend(self.marking());
-        }
-        if self.tuples.has(Role::Protect) {
-            all.extend(self.translated());
+            all.extend(self.leaving());
         }
         // A packet that is routed into an XFRM interface gets the route of its SA, and with it the
         // MTU of the path, only after the forward hook.
@@ -171,11 +152,13 @@ impl<'a> Chains<'a> {
             ("to_endpoint", None, self.outer_packets_in()),
             (CLEARTEXT, None, self.cleartext()),
             ("to_our_side", None, self.for_our_side()),
+            ("from_whole", None, self.of_whole_prefix()),
         ];
         let verdicts = Verdicts {
             passed: ("passed_in", vec![E::Accept]),
-            whole: vec![E::Jump("to_our_side")],
+            whole: vec![E::Jump("from_whole")],
             protected: vec![E::Jump(CLEARTEXT)],
+            other: None,
         };
         all.extend(self.decide("from_protected", Direction::In, &verdicts));
         let mut rules = vec![vec![E::FromName(&self.config.tun_name), E::Accept]];
@@ -197,6 +180,28 @@ impl<'a> Chains<'a> {
         let hook = Hook::filter(PREROUTING, BEFORE_DESTINATION_NAT);
         all.push(("prerouting", Some(hook), rules));
         all
+    }
+
+    /// No answer could leave in the clear, and destination NAT may lead any packet to our side. So
+    /// the destination matters only for what needs no answer, and with a default route, where the
+    /// source says nothing.
+    fn of_whole_prefix(&self) -> Vec<Rule<'_>> {
+        let mut rules = vec![vec![E::Jump("to_our_side")]];
+        for (i, icmp) in ICMPS.iter().enumerate() {
+            if self.around.has_default_route[i] {
+                rules.push(vec![E::NfProto(FAMILIES[i].0), E::Return]);
+            }
+            for &error in icmp.errors {
+                let is_error = E::Byte(Base::Transport, 0, error);
+                rules.push(vec![E::L4Proto(icmp.protocol), is_error, E::Return]);
+            }
+        }
+        for net in NEIGHBOURS.iter().filter_map(|net| net.parse().ok()) {
+            let family = E::NfProto(FAMILIES[family_of(net)].0);
+            rules.push(vec![family, E::DestinationWithin(net), E::Return]);
+        }
+        rules.push(vec![E::Jump(CLEARTEXT)]);
+        rules
     }
 
     fn for_our_side(&self) -> Vec<Rule<'_>> {
@@ -272,6 +277,7 @@ impl<'a> Chains<'a> {
             passed: ("passed_out", vec![E::Accept]),
             whole: dropped.clone(),
             protected: dropped.clone(),
+            other: None,
         };
         let mut all = self.decide("to_protected", Direction::Out, &verdicts);
         // The mark comes first: each ESP packet passes here, whereas inner packets pass in large
@@ -302,11 +308,9 @@ impl<'a> Chains<'a> {
             passed: ("passed_by_mark", marked.clone()),
             whole: vec![E::Accept],
             protected: vec![E::Accept],
+            other: Some(marked),
         };
         let mut all = self.decide("other_traffic", Direction::Out, &verdicts);
-        if let Some((.., rules)) = all.last_mut() {
-            rules.push(marked);
-        }
         let mut rules = vec![vec![self.mark(), E::Accept]];
         rules.extend(self.by_family(Direction::Out, "other_traffic", Vec::new()));
         let forwarded = Hook::filter(PREROUTING, AFTER_DESTINATION_NAT);
@@ -316,8 +320,10 @@ impl<'a> Chains<'a> {
         all
     }
 
-    /// Drops a marked packet that another program's source NAT has made one that a rule protects.
-    fn translated(&self) -> Vec<Chain<'_>> {
+    /// Looks at marked packets once more. Another program's source NAT may have made one a packet
+    /// that a rule protects. Those that pass lose the mark, or a VXLAN packet around them would
+    /// inherit it, and pass too.
+    fn leaving(&self) -> Vec<Chain<'_>> {
         let exempt = &self.around.exemptions;
         let mut outer = Vec::from_iter(ESP.map(|protocol| vec![E::L4Proto(protocol)]));
         for (protocol, ports) in [(UDP, &exempt.udp_ports), (TCP, &exempt.tcp_ports)] {
@@ -326,25 +332,27 @@ impl<'a> Chains<'a> {
         }
         let to_port = |port: &u16| vec![E::L4Proto(TCP), E::DestinationPort(*port)];
         outer.extend(exempt.tcp_ports.iter().map(to_port));
-        let outer = combined(&outer, &of_host(Direction::Out));
-        let mut escaped = combined(&outer, &[vec![E::Accept]]);
+        let accepted = [vec![E::Accept]];
+        let mut unmark = combined(&outer, &accepted);
+        unmark.push(vec![E::SetMark(0, self.config.mark_mask), E::Accept]);
+        let mut escaped = combined(&combined(&outer, &of_host(Direction::Out)), &accepted);
         escaped.extend(discovery().chain([vec![E::Count, E::Drop]]));
         let verdicts = Verdicts {
-            passed: ("passed_translated", vec![E::Accept]),
+            passed: ("passed_after_nat", vec![E::Jump("unmark")]),
             whole: vec![E::Accept],
             protected: vec![E::Jump("escaped")],
+            other: Some(vec![E::Jump("unmark")]),
         };
-        let mut all = vec![("escaped", None, escaped)];
+        let mut all = vec![("unmark", None, unmark), ("escaped", None, escaped)];
         all.extend(self.decide("after_nat", Direction::Out, &verdicts));
         let mut rules = self.staying();
         rules.push(vec![self.mark(), E::Jump("after_nat")]);
         let hook = Hook::filter(POSTROUTING, AFTER_SOURCE_NAT);
-        all.push(("translated", Some(hook), rules));
+        all.push(("leaving", Some(hook), rules));
         all
     }
 
-    /// The policy, in the order of its precedence. The last of the chains is `name`, which ends
-    /// without a verdict if nothing covers a packet.
+    /// The policy, in the order of its precedence. The last of the chains is `name`.
     fn decide<'s>(
         &'s self,
         name: &'static str,
@@ -374,6 +382,7 @@ impl<'a> Chains<'a> {
             let tests = combined(&services, &addresses(tuple, &set.name, direction));
             rules.extend(combined(&tests, &[verdict]));
         }
+        rules.extend(verdicts.other.clone());
         all.push((name, None, rules));
         all
     }
@@ -442,90 +451,4 @@ impl<'a> Chains<'a> {
             .chain(self.features.xfrm.then_some(E::ToXfrm));
         ways.map(|way| vec![way, E::Accept]).collect()
     }
-}
-
-/// Each of the first rules, continued by each of the second.
-fn combined<'a>(first: &[Rule<'a>], second: &[Rule<'a>]) -> Vec<Rule<'a>> {
-    let continued =
-        |start: &Rule<'a>| Vec::from_iter(second.iter().map(|end| [&start[..], &end[..]].concat()));
-    first.iter().flat_map(continued).collect()
-}
-
-/// Tests whether the remote address is in its family's set, and goes on with `rest`.
-fn listed<'a>(direction: Direction, sets: [&'a str; 2], rest: &[E<'a>]) -> Vec<Rule<'a>> {
-    let rule = |i: usize| {
-        let is_listed = within(i, direction.addresses(i).1, sets[i], false);
-        [&[E::NfProto(FAMILIES[i].0), is_listed], rest].concat()
-    };
-    vec![rule(0), rule(1)]
-}
-
-/// Tests whether the local address belongs to this host, or to a gateway that another member has.
-fn of_host<'a>(direction: Direction) -> Vec<Rule<'a>> {
-    let (opposite, is_local) = match direction {
-        Direction::In => (Direction::Out, E::Local),
-        Direction::Out => (Direction::In, E::From(Origin::LocalAddress)),
-    };
-    [listed(opposite, GATEWAYS, &[]), vec![vec![is_local]]].concat()
-}
-
-fn discovery<'a>() -> impl Iterator<Item = Rule<'a>> {
-    let is_it = |message| E::Byte(Base::Transport, 0, message);
-    DISCOVERY.map(move |message| vec![E::L4Proto(ICMPV6), is_it(message), E::Accept])
-}
-
-/// Tests whether the addresses of a packet are in the set of a tuple.
-fn addresses<'a>(tuple: &Tuple, set: &'a str, direction: Direction) -> Vec<Rule<'a>> {
-    let length = tuple.remote.0;
-    let i = family_of(length);
-    let (local, offset) = direction.addresses(i);
-    let second = match tuple.local {
-        Some(Local::Network(length)) => Some(Prefix {
-            offset: local,
-            length,
-        }),
-        _ => None,
-    };
-    let family = E::NfProto(FAMILIES[i].0);
-    let is_listed = vec![
-        family,
-        E::PrefixesIn(Prefix { offset, length }, second, set),
-    ];
-    if tuple.local != Some(Local::Host) {
-        return vec![is_listed];
-    }
-    let mut of_host = of_host(direction);
-    of_host.remove(1 - i);
-    combined(&[is_listed], &of_host)
-}
-
-/// Tests the protocol and the ports. `None` if no packet that shows its ports fits.
-fn service(service: Service, direction: Direction) -> Option<Rule<'static>> {
-    let Service {
-        protocol,
-        local,
-        remote,
-    } = service;
-    let (source, destination) = match direction {
-        Direction::In => (remote, local),
-        Direction::Out => (local, remote),
-    };
-    let fields: &[(u32, Ports)] = match protocol {
-        // The reserved byte after the type may have any value.
-        MOBILITY => &[(2, (source.0, source.1 | 0xff))],
-        _ if has_message_types(protocol) => &[(0, source)],
-        _ => &[(0, source), (2, destination)],
-    };
-    let mut tests = Vec::from_iter((protocol != 0).then_some(E::L4Proto(protocol)));
-    for &(offset, ports) in fields.iter().filter(|(_, ports)| *ports != ANY_PORT) {
-        tests.push((ports.0 <= ports.1).then_some(E::Between(offset, ports))?);
-    }
-    Some(tests)
-}
-
-/// Tests for a fragment that may belong to a packet with a tuple's ports.
-fn later_fragment(tuple: &Tuple) -> Option<Rule<'static>> {
-    let (family, key) = FAMILIES[family_of(tuple.remote.0)];
-    let protocol = E::L4Proto(tuple.service.protocol);
-    (tuple.service.has_ports()).then(|| vec![E::NfProto(family), protocol, E::LaterFragment(key)])
 }

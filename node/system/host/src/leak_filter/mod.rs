@@ -11,6 +11,7 @@
 
 mod chains;
 mod layout;
+mod matches;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use crate::{
         Expression, FAMILIES, NftFamily::Inet, Nftables, Origin, ROOM, Transaction, octets, ranges,
     },
     pool_rules::{add_sets, refill_sets},
+    route_lookup::ELSEWHERE,
     routes::PrefixPolicy,
     rule_set::{RuleChange, RuleSet},
 };
@@ -61,6 +63,8 @@ pub struct Exemptions {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Surroundings {
     local_side: LocalSide,
+    /// For each family, whether a default route is protected as a whole, in one or in two halves.
+    has_default_route: [bool; 2],
     exemptions: Exemptions,
     forwarders: BTreeSet<Forwarder>,
     /// The names of all tunnel interfaces.
@@ -180,6 +184,7 @@ impl LeakFilter {
         prefixes: &PrefixMap<PrefixPolicy>,
         rules: &RuleSet,
     ) -> io::Result<()> {
+        self.around.has_default_route = default_routes(prefixes);
         let (drops, table) = (self.drops(), &self.table);
         let mut installed = Installed {
             layout: Layout::new(),
@@ -210,6 +215,7 @@ impl LeakFilter {
     ) -> io::Result<()> {
         match &mut self.installed {
             Some(installed) => {
+                self.around.has_default_route = default_routes(prefixes);
                 let steps = installed.follow(changed, prefixes);
                 self.commit(Transaction::default(), &steps)
             }
@@ -380,6 +386,14 @@ impl Installed {
         }
         self.chains = names;
     }
+}
+
+/// See [`Surroundings::has_default_route`].
+fn default_routes(prefixes: &PrefixMap<PrefixPolicy>) -> [bool; 2] {
+    ELSEWHERE.map(|any| {
+        let mut wide = prefixes.around(IpNet::new_assert(any, 1).trunc());
+        wide.any(|(_, policy)| *policy != PrefixPolicy::Bypass)
+    })
 }
 
 /// Transactions in which `change` is called with the set and the key of each element.

@@ -94,6 +94,7 @@ impl RouteBackend for TunnelDevice {
     fn raise_device(&mut self) -> Result<bool, HostError> {
         // The next route raises the sink again.
         self.sink = None;
+        self.host_routes.restore();
         self.netlink.raise(self.index)
     }
 
