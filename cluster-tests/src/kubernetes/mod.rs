@@ -256,6 +256,12 @@ impl Release {
         Ok(())
     }
 
+    /// Whether a pod's node has the leak filter.
+    pub fn is_closed(&self, n: usize) -> Result<bool> {
+        let tables = self.lab.exec(&host(n), &["nft", "list tables"])?;
+        Ok(tables.contains("evergate-clear-"))
+    }
+
     /// Ends a pod without warning.
     pub fn kill_pod(&mut self, n: usize) -> Result<()> {
         self.controllers[n].take().context("no such pod")?.kill9()?;

@@ -344,6 +344,7 @@ fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()>
     let arbiter = release.arbiter();
     a_token_opens_the_admin_api(&release)?;
     release.stop_pods(&[0])?;
+    ensure!(release.is_closed(0)?, "a restart opens the node");
     release.start_pod(0)?;
     tunnel.lives()?;
 
@@ -386,6 +387,10 @@ fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()>
     // The removed arbiter still runs, and its probe has it restarted for the new token.
     release.scale(2)?;
     release.stop_pods(&[2])?;
+    ensure!(
+        !release.is_closed(2)?,
+        "a scale-down leaves the node closed"
+    );
     until(secs(60), "the arbiter's probe fails", || {
         Ok(!release.arbiter_is_live()?)
     })?;

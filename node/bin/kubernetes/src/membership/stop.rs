@@ -98,6 +98,8 @@ impl Departure {
     }
 
     async fn depart(&self) -> anyhow::Result<()> {
+        // The member's container may have stopped before, in this pod.
+        let _ = fs::remove_file(&self.opening_permit);
         let release = &self.api.release;
         let replicas = |set: StatefulSet| u32::try_from(set.spec?.replicas?).ok();
         match self.api.stateful_set().await.map(|set| set.map(replicas)) {
