@@ -115,6 +115,9 @@ impl Monitor {
                 "the packet and its answer pass {}; the hosts at both ends were not asked",
                 node.name
             ),
+            Some(false) if last.text == UNPROTECTED => {
+                format!("the {what} passes {} in the clear", node.name)
+            }
             Some(false) => format!(
                 "the {what} ends on {} at the step {:?}",
                 node.name, last.name
@@ -132,6 +135,7 @@ impl Monitor {
     }
 }
 
+const UNPROTECTED: &str = "neither address is behind a tunnel for this packet: it is not protected";
 const WAY_BACK: &str = "way back";
 
 /// A trace in progress. A method returns `None` if the trace is over.
@@ -168,11 +172,7 @@ impl Tracer<'_> {
             .iter()
             .all(|device| self.explainer.tunnel_device(device).is_none())
         {
-            return self.step(
-                "selectors",
-                false,
-                "neither address is behind a tunnel for this packet: it is not protected".into(),
-            );
+            return self.step("selectors", false, UNPROTECTED.into());
         }
         let answer = arrived.answer();
         self.step(WAY_BACK, true, format!("{answer} follows"))?;

@@ -336,8 +336,8 @@ fn closed_off(policy: &Policy, link: IpNet) -> Option<String> {
     })
 }
 
-/// Describes the first remote network that is a part of the link to which its own tunnel leads. A
-/// single host, or a mesh, is reached through a tunnel on purpose.
+/// Describes the first remote network that is a part of a link. A single host, or a mesh, is
+/// reached through a tunnel on purpose.
 fn split_off(policy: &Policy, link: IpNet) -> Option<String> {
     let networks = |side: &[SelectorTemplate]| -> Vec<IpNet> {
         let each = side.iter().flat_map(SelectorTemplate::fixed_networks);
@@ -346,10 +346,9 @@ fn split_off(policy: &Policy, link: IpNet) -> Option<String> {
     let is_part = |net: &IpNet| link.contains(net) && net.prefix_len() < net.max_prefix_len();
     policy.connections.overlapping(link).find_map(|connection| {
         let routed = connection.children.iter().filter(|child| {
-            let leads_there = networks(&child.local_ts).iter().any(|net| net.contains(&link));
             let is_by_address =
                 child.interface.is_none() && child.marks.is_none() && !child.is_selective();
-            leads_there && is_by_address && connection.pools.is_empty() && !connection.is_mesh(child)
+            is_by_address && connection.pools.is_empty() && !connection.is_mesh(child)
         });
         let part = routed.flat_map(|c| networks(&c.remote_ts)).find(is_part)?;
         Some(format!(

@@ -222,7 +222,8 @@ fn a_change_that_lets_some_packets_pass_says_so() {
     assert_eq!(effects(&all_ports, &one_port), opened);
     assert_eq!(effects(&whole, &format!("{whole}{ssh}")), opened);
     assert_eq!(effects(&one_port, &all_ports), [""; 0]);
-    let closed = ["packets to 10.0.0.0/24 are routed into tunnels"];
+    let closed =
+        ["other traffic to and from 10.0.0.0/24, which has travelled in the clear, is dropped"];
     assert_eq!(effects(&one_port, &whole), closed);
 }
 

@@ -19,7 +19,8 @@ const ATTEMPTS: u64 = 30;
 const REASONS: [(&str, &str); 7] = [
     (
         "no_child",
-        "no Child SA matches the packets: check local_ts and remote_ts at both ends, and look \
+        "no Child SA matches the packets: check local_ts and remote_ts at both ends, set \
+         pass_other_traffic if the packets are to travel in the clear, and look \
          for a source NAT rule (masquerade) that applies before the tunnel; a masqueraded pool \
          keeps its addresses towards a site, whose child needs it in local_ts or snat; the \
          kernel's data plane also needs the packets routed to the gateway's owner",

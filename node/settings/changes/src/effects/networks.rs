@@ -111,21 +111,20 @@ pub(super) fn effects(
     let of_pools = BTreeSet::from_iter(pools.flat_map(Pool::networks));
     candidates.extend(of_pools.iter().flat_map(|net| pieces(*net, &of_pools)));
     candidates.extend(former.routed.symmetric_difference(&coming.routed));
-    let [mut captured, mut unprotected] = [(); 2].map(|()| BTreeSet::new());
+    let [mut captured, mut selected, mut closed, mut unprotected] =
+        [(); 4].map(|()| BTreeSet::new());
     let mut opened = opened_by_rules(&connections);
     for net in candidates {
         match (former.extent(net), coming.extent(net)) {
             (Extent::All, Extent::Selected) => opened.insert(net),
             (Extent::All | Extent::Selected, Extent::Nothing) => unprotected.insert(net),
-            (Extent::Nothing, Extent::Selected) => captured.insert(net),
-            (Extent::Nothing | Extent::Selected, Extent::All) => {
-                opened.remove(&net);
-                captured.insert(net)
-            }
+            (Extent::Nothing, Extent::Selected) => selected.insert(net),
+            (Extent::Nothing, Extent::All) => captured.insert(net),
+            (Extent::Selected, Extent::All) => closed.insert(net),
             _ => false,
         };
     }
-    let opened = named(&opened - &unprotected, before);
+    let opened = named(&(&opened - &unprotected) - &closed, before);
     let (captured, unprotected) = (named(captured, after), named(unprotected, before));
     let opened = effect(PolicyEffectKind::Unprotected, &opened, |list| {
         format!(
@@ -138,5 +137,19 @@ pub(super) fn effects(
     let captured = effect(PolicyEffectKind::Captured, &captured, |list| {
         format!("packets to {list} are routed into tunnels")
     });
-    unprotected.into_iter().chain(opened).chain(captured)
+    let selected = effect(
+        PolicyEffectKind::Captured,
+        &named(selected, after),
+        |list| {
+            format!(
+                "some packets to {list} are routed into tunnels; other traffic travels in the clear"
+            )
+        },
+    );
+    let closed = effect(PolicyEffectKind::Captured, &named(closed, after), |list| {
+        format!("other traffic to and from {list}, which has travelled in the clear, is dropped")
+    });
+    [unprotected, opened, captured, selected, closed]
+        .into_iter()
+        .flatten()
 }
