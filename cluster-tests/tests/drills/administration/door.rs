@@ -35,7 +35,7 @@ fn by_console(browser: &Client, change: &BadChange, version: &str) -> Result<Str
             "&key:",
             key,
             "=",
-            value.trim_matches(['[', ']', '\'']),
+            value.split('\'').nth(1).unwrap_or(value),
         ]
         .concat();
     }

@@ -29,6 +29,12 @@ fn limited(own: [&str; 2], other: [&str; 2]) -> Connection {
     peer
 }
 
+/// A member's connection, which must say what becomes of other traffic.
+fn of_member(mut connection: Connection) -> Connection {
+    connection.actions += "\npass_other_traffic = false";
+    connection
+}
+
 /// Sends datagrams of several sizes to the port, and from it if `both_ways`.
 fn carries(lab: &Lab, both_ways: bool) -> Result<()> {
     lab.sysctl("host", &["net.ipv4.ip_no_pmtu_disc=1"])?;
@@ -74,7 +80,7 @@ fn carries_sctp(lab: &Lab) -> Result<()> {
 fn strongswan_gets_datagrams_of_every_size_for_its_port() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.peer = limited(["[udp/5060]"; 2], ["[udp]"; 2]);
-    setup.gateway = setup.peer.mirrored();
+    setup.gateway = of_member(setup.peer.mirrored());
     let duo = Duo::start(&setup)?;
     duo.peer.initiate(C1, C1)?;
     duo.agree(1)?;
@@ -91,8 +97,8 @@ fn two_members_carry_them_both_ways_and_by_icmp_type_too() -> Result<()> {
         theirs.local_ts.push(format!("10.10.1.1/32{kind}"));
         theirs.remote_ts.push(format!("10.10.2.0/24{kind}"));
     }
-    let gateway = Member::start(&lab, "gw", &[theirs.mirrored()], &[])?;
-    let peer = Member::start(&lab, "peer1", &[theirs], &[])?;
+    let gateway = Member::start(&lab, "gw", &[of_member(theirs.mirrored())], &[])?;
+    let peer = Member::start(&lab, "peer1", &[of_member(theirs)], &[])?;
     peer.initiate(C1, C1)?;
     carries(&lab, true)?;
     for size in ["1450", "5000"] {

@@ -116,10 +116,13 @@ fn a_site_manages_a_member_only_if_allowed_and_is_answered_through_its_tunnel() 
     duo.member.stop()?;
     let allowed = "[dataplane]\nmanagement_from = ['10.10.1.0/24']\n";
     duo.member.reconfigure("[dataplane]\n", allowed)?;
-    duo.member.start_again(&[])?;
-    for port in [4512, 4513] {
+    duo.member
+        .start_again(&[("EVERGATE_CONSOLE_LISTEN", "[::]:8443")])?;
+    let _console = duo.lab.on("gw", || Ok(TcpListener::bind("[::]:8443")?))?;
+    for port in [4512, 4513, 8443] {
         is_reached(&duo.lab, v4, port)?;
     }
+    is_dropped(&duo.lab, &duo.member, (v6, 8443), "member_port")?;
     is_dropped(&duo.lab, &duo.member, (v6, 4512), "member_port")?;
     duo.finish().map(drop)
 }
