@@ -307,8 +307,14 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
             is_at(next - 1)
         };
         let own = self.chunks.iter().filter(move |chunk| !is_shared(chunk));
-        let entries = own.flat_map(|chunk| chunk.iter()).map(borrowed);
-        entries.filter(|(key, value)| other.get(*key) != Some(*value))
+        own.flat_map(move |chunk| {
+            // A changed chunk has few changes, so both maps are read side by side.
+            let mut theirs = other.range(&chunk[0].0..).peekable();
+            chunk.iter().map(borrowed).filter(move |&(key, value)| {
+                while theirs.next_if(|(its, _)| *its < key).is_some() {}
+                theirs.next_if(|(its, _)| *its == key) != Some((key, value))
+            })
+        })
     }
 }
 
