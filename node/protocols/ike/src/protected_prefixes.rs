@@ -310,7 +310,7 @@ pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     let is_cut_off = |net: &&IpNet| protected.has(**net) && protected.get(**net).is_none();
     let say = |net: &IpNet| {
         format!(
-            "{net} is on a link of this host, but is reached through tunnels only, and its packets for our side of the tunnels are dropped, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
+            "{net} is on a link of this host, but is reached through tunnels only, and its cleartext is dropped, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
         )
     };
     let parts = links.iter().filter_map(|link| split_off(policy, *link));
@@ -343,7 +343,8 @@ fn split_off(policy: &Policy, link: IpNet) -> Option<String> {
         let each = side.iter().flat_map(SelectorTemplate::fixed_networks);
         each.collect()
     };
-    let is_part = |net: &IpNet| link.contains(net) && net.prefix_len() < net.max_prefix_len();
+    let is_part =
+        |net: &IpNet| link.contains(net) && *net != link && net.prefix_len() < net.max_prefix_len();
     policy.connections.overlapping(link).find_map(|connection| {
         let routed = connection.children.iter().filter(|child| {
             let is_by_address =

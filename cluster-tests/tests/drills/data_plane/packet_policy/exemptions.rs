@@ -221,23 +221,44 @@ fn a_hosts_other_traffic_has_its_own_source_and_outlasts_a_strict_filter() -> Re
 }
 
 #[drill]
-fn a_default_route_without_other_traffic_drops_only_what_is_for_our_side() -> Result<()> {
+fn no_port_forward_and_no_default_route_lets_a_peers_address_in() -> Result<()> {
     let mut crossing = Crossing::new()?;
-    // No answer can leave, so the gateway's socket is asked directly.
-    let _gateway = member(
-        &crossing.lab,
-        GATEWAY,
-        "",
-        &child("10.10.2.0/25", "0.0.0.0/0", ""),
+    let tables = child("10.10.2.0/25", "0.0.0.0/0", "")
+        + "[connections.c.children.whole]\nlocal_ts = ['10.10.2.0/25']\nremote_ts = ['10.20.0.0/16']
+        [connections.c.children.some]\nlocal_ts = ['fd00:10:2::/64']\nremote_ts = ['fd00:20::/32']
+        pass_other_traffic = true";
+    let _gateway = member(&crossing.lab, GATEWAY, "", &tables)?;
+    let lab = &crossing.lab;
+    let forward = "add table inet nat; add chain inet nat pre { type nat hook prerouting priority -100; }; \
+                   add rule inet nat pre udp dport 54 dnat ip6 to [fd00:10:2::1]:53";
+    lab.exec("gw", &["nft", forward])?;
+    lab.ip_batch(
+        "peer1",
+        &["addr add 10.20.0.1 dev lo", "addr add fd00:20::1 dev lo"],
     )?;
-    let bind = |host, at| crossing.lab.on(host, || Ok(UdpSocket::bind(at)?));
-    let (own, far) = (bind("gw", "0.0.0.0:53")?, bind("peer1", "192.0.2.1:0")?);
+    // No answer can leave, so the gateway's socket is asked directly.
+    let own = lab.on("gw", || Ok(UdpSocket::bind("[::]:53")?))?;
     own.set_read_timeout(Some(secs(20)))?;
-    far.send_to(b"inner", "10.10.2.1:53")?;
-    far.send_to(b"outer", "192.0.2.2:53")?;
-    let mut first = [0; 5];
-    own.recv(&mut first)?;
-    ensure!(&first == b"outer", "cleartext has reached our side");
+    let send = |from, to, text: &str| {
+        let socket = lab.on("peer1", || Ok(UdpSocket::bind((from, 0))?))?;
+        Ok::<_, anyhow::Error>(socket.send_to(text.as_bytes(), to)?)
+    };
+    for (from, to, is_delivered) in [
+        ("192.0.2.1", "10.10.2.1:53", false),
+        ("10.20.0.1", "192.0.2.2:53", false),
+        ("192.0.2.1", "192.0.2.2:53", true),
+        ("fd00:20::1", "[2001:db8::2]:54", false),
+        ("fd00:20::1", "[2001:db8::2]:53", true),
+    ] {
+        let text = format!("{from} to {to}");
+        send(from, to, &text)?;
+        if is_delivered {
+            let mut buffer = [0; 64];
+            let len = own.recv(&mut buffer)?;
+            let first = String::from_utf8_lossy(&buffer[..len]);
+            ensure!(first == text, "cleartext from {first} has arrived");
+        }
+    }
     crossing.lab.passed();
     Ok(())
 }

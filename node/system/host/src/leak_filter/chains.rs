@@ -10,7 +10,7 @@ use super::{
     matches::{
         Direction, Rule, addresses, combined, discovery, later_fragment, listed, of_host, service,
     },
-    names::{DESTINATIONS, EXCEPTIONS, NETS, ROUTED, UNPROTECTED, hash_set},
+    names::{DESTINATIONS, EXCEPTIONS, NARROW, NETS, ROUTED, UNPROTECTED, hash_set},
     tuples::{Role, Tuples},
 };
 use crate::{
@@ -161,7 +161,15 @@ impl<'a> Chains<'a> {
             other: None,
         };
         all.extend(self.decide("from_protected", Direction::In, &verdicts));
-        let mut rules = vec![vec![E::FromName(&self.config.tun_name), E::Accept]];
+        let decrypted = vec![E::FromName(&self.config.tun_name), E::Accept];
+        let protected = self.by_family(Direction::In, "from_protected", Vec::new());
+        if self.tuples.has(Role::Protect) {
+            // Another program's destination NAT may lead other traffic to our side.
+            let rules = [vec![decrypted.clone()], protected.clone()].concat();
+            let hook = Hook::filter(PREROUTING, AFTER_DESTINATION_NAT - 1);
+            all.push(("translated", Some(hook), rules));
+        }
+        let mut rules = vec![decrypted];
         if !around.routed.is_empty() {
             let mut routed = Vec::new();
             for (name, marking) in around.interfaces.iter().zip(&self.mark_devices[1..]) {
@@ -176,21 +184,17 @@ impl<'a> Chains<'a> {
             let misplaced = [E::From(Origin::WrongLink), E::Jump("to_our_side")];
             rules.extend(listed(Direction::In, EXCEPTIONS, &misplaced));
         }
-        rules.extend(self.by_family(Direction::In, "from_protected", Vec::new()));
+        rules.extend(protected);
         let hook = Hook::filter(PREROUTING, BEFORE_DESTINATION_NAT);
         all.push(("prerouting", Some(hook), rules));
         all
     }
 
-    /// No answer could leave in the clear, and destination NAT may lead any packet to our side. So
-    /// the destination matters only for what needs no answer, and with a default route, where the
-    /// source says nothing.
+    /// No answer could leave in the clear, so the destination matters only for what needs no
+    /// answer, and for a default route, within which a source says nothing.
     fn of_whole_prefix(&self) -> Vec<Rule<'_>> {
         let mut rules = vec![vec![E::Jump("to_our_side")]];
-        for (i, icmp) in ICMPS.iter().enumerate() {
-            if self.around.has_default_route[i] {
-                rules.push(vec![E::NfProto(FAMILIES[i].0), E::Return]);
-            }
+        for icmp in &ICMPS {
             for &error in icmp.errors {
                 let is_error = E::Byte(Base::Transport, 0, error);
                 rules.push(vec![E::L4Proto(icmp.protocol), is_error, E::Return]);
@@ -200,7 +204,8 @@ impl<'a> Chains<'a> {
             let family = E::NfProto(FAMILIES[family_of(net)].0);
             rules.push(vec![family, E::DestinationWithin(net), E::Return]);
         }
-        rules.push(vec![E::Jump(CLEARTEXT)]);
+        let narrow = [0, 1].map(|i| self.whole_prefixes(Direction::In, i, NARROW));
+        rules.extend(combined(&narrow.concat(), &[vec![E::Jump(CLEARTEXT)]]));
         rules
     }
 
@@ -366,7 +371,9 @@ impl<'a> Chains<'a> {
             all.push((*chain, None, self.passing(direction, verdict)));
             rules.push(vec![E::Jump(chain)]);
         }
-        let whole = [0, 1].map(|i| self.whole_prefixes(direction, i)).concat();
+        let whole = [0, 1]
+            .map(|i| self.whole_prefixes(direction, i, NETS))
+            .concat();
         rules.extend(combined(&whole, std::slice::from_ref(&verdicts.whole)));
         let has_rules = self.tuples.has(Role::Protect);
         for (tuple, set) in self.tuples.sets.iter().filter(|_| has_rules) {
@@ -414,7 +421,7 @@ impl<'a> Chains<'a> {
         between: Vec<Rule<'s>>,
     ) -> Vec<Rule<'s>> {
         let [v4, v6] = [0, 1].map(|i| {
-            let mut tests = self.whole_prefixes(direction, i);
+            let mut tests = self.whole_prefixes(direction, i, NETS);
             for (tuple, set) in &self.tuples.sets {
                 if tuple.role == Role::Routed && family_of(tuple.remote.0) == i {
                     tests.extend(addresses(tuple, &set.name, direction));
@@ -426,14 +433,20 @@ impl<'a> Chains<'a> {
         [v4, other_family, between, v6].concat()
     }
 
-    /// Tests whether a remote address of the family with index `i` is protected as a whole.
-    fn whole_prefixes(&self, direction: Direction, i: usize) -> Vec<Rule<'_>> {
+    /// Tests whether a remote address of the family with index `i` is protected as a whole. `sets`
+    /// are the interval sets.
+    fn whole_prefixes(
+        &self,
+        direction: Direction,
+        i: usize,
+        sets: [&'static str; 2],
+    ) -> Vec<Rule<'_>> {
         let (_, offset) = direction.addresses(i);
         let hashed = self.hash_sets.iter();
         let hashed = hashed.filter(|(length, _)| family_of(*length) == i);
         hashed
             .map(|&(length, ref set)| E::PrefixesIn(Prefix { offset, length }, None, set))
-            .chain([within(i, offset, NETS[i], false)])
+            .chain([within(i, offset, sets[i], false)])
             .map(|test| vec![E::NfProto(FAMILIES[i].0), test])
             .collect()
     }

@@ -25,7 +25,6 @@ use crate::{
         Expression, FAMILIES, NftFamily::Inet, Nftables, Origin, ROOM, Transaction, octets, ranges,
     },
     pool_rules::{add_sets, refill_sets},
-    route_lookup::ELSEWHERE,
     routes::PrefixPolicy,
     rule_set::{RuleChange, RuleSet},
 };
@@ -38,7 +37,8 @@ use evergate_model::{
 use ipnet::IpNet;
 use layout::{Layout, Steps, family_of, length_of};
 use names::{
-    DESTINATIONS, EXCEPTIONS, GATEWAYS, NETS, ROUTED, TABLE_PREFIX, UNPROTECTED, hash_set, label,
+    DESTINATIONS, EXCEPTIONS, GATEWAYS, NARROW, NETS, ROUTED, TABLE_PREFIX, UNPROTECTED, hash_set,
+    label,
 };
 use std::{collections::BTreeSet, io, net::IpAddr};
 use tuples::{Key, Tuples};
@@ -63,8 +63,6 @@ pub struct Exemptions {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Surroundings {
     local_side: LocalSide,
-    /// For each family, whether a default route is protected as a whole, in one or in two halves.
-    has_default_route: [bool; 2],
     exemptions: Exemptions,
     forwarders: BTreeSet<Forwarder>,
     /// The names of all tunnel interfaces.
@@ -184,7 +182,6 @@ impl LeakFilter {
         prefixes: &PrefixMap<PrefixPolicy>,
         rules: &RuleSet,
     ) -> io::Result<()> {
-        self.around.has_default_route = default_routes(prefixes);
         let (drops, table) = (self.drops(), &self.table);
         let mut installed = Installed {
             layout: Layout::new(),
@@ -197,6 +194,7 @@ impl LeakFilter {
         first.add_counter(Inet, table, UNPROTECTED, drops);
         first.add_counter(Inet, table, &label(self.config.route_table), 0);
         add_sets(&mut first, table, NETS, &[]);
+        add_sets(&mut first, table, NARROW, &[]);
         for (sets, _) in self.around.sets() {
             add_sets(&mut first, table, sets, &[]);
         }
@@ -215,7 +213,6 @@ impl LeakFilter {
     ) -> io::Result<()> {
         match &mut self.installed {
             Some(installed) => {
-                self.around.has_default_route = default_routes(prefixes);
                 let steps = installed.follow(changed, prefixes);
                 self.commit(Transaction::default(), &steps)
             }
@@ -341,13 +338,18 @@ impl Installed {
     }
 
     fn refill_nets(&self, transaction: &mut Transaction, table: &str) {
-        for set in NETS {
-            transaction.empty_set(Inet, table, set);
-        }
-        for (first, end) in ranges(&self.layout.intervals) {
-            let set = NETS[usize::from(first.is_ipv6())];
-            let end = end.map(octets);
-            transaction.add_interval(Inet, table, set, &octets(first), end.as_deref());
+        let all = &self.layout.intervals;
+        let narrow = all.iter().filter(|(net, _)| net.prefix_len() > 1);
+        let narrow = PrefixMap::from_iter(narrow.map(|(net, is_protected)| (net, *is_protected)));
+        for (sets, prefixes) in [(NETS, all), (NARROW, &narrow)] {
+            for set in sets {
+                transaction.empty_set(Inet, table, set);
+            }
+            for (first, end) in ranges(prefixes) {
+                let set = sets[usize::from(first.is_ipv6())];
+                let end = end.map(octets);
+                transaction.add_interval(Inet, table, set, &octets(first), end.as_deref());
+            }
         }
     }
 
@@ -386,14 +388,6 @@ impl Installed {
         }
         self.chains = names;
     }
-}
-
-/// See [`Surroundings::has_default_route`].
-fn default_routes(prefixes: &PrefixMap<PrefixPolicy>) -> [bool; 2] {
-    ELSEWHERE.map(|any| {
-        let mut wide = prefixes.around(IpNet::new_assert(any, 1).trunc());
-        wide.any(|(_, policy)| *policy != PrefixPolicy::Bypass)
-    })
 }
 
 /// Transactions in which `change` is called with the set and the key of each element.

@@ -9,6 +9,8 @@ pub(super) const TABLE_PREFIX: &str = "evergate-clear-";
 
 /// The interval sets, each for IPv4 and IPv6: the protected prefixes that no hash set has.
 pub(super) const NETS: [&str; 2] = ["nets4", "nets6"];
+/// The same without a default route, whether that is one prefix or two.
+pub(super) const NARROW: [&str; 2] = ["narrow4", "narrow6"];
 /// The networks of exclusive interfaces.
 pub(super) const ROUTED: [&str; 2] = ["routed4", "routed6"];
 /// Our side of the tunnels.
