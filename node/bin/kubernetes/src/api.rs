@@ -70,10 +70,7 @@ pub(crate) enum ApiError {
     /// Another client wrote the object after we read it.
     #[error("cannot {0}: the object was changed meanwhile")]
     Conflict(&'static str),
-    /// The pod's account is gone, or lacks the right.
-    #[error("cannot {0}: {1}")]
-    Denied(&'static str, String),
-    /// The API server is unreachable or slow, or refuses the call for another reason.
+    /// The API server is unreachable or slow, or refuses the call.
     #[error("cannot {0}: {1}")]
     Failed(&'static str, String),
 }
@@ -120,20 +117,19 @@ impl ApiServer {
         purpose: &'static str,
         call: impl Future<Output = kube::Result<T>>,
     ) -> Result<T, ApiError> {
-        let failed = |cause| ApiError::Failed(purpose, cause);
-        let error = match timeout(DEADLINE, call).await {
+        let cause = match timeout(DEADLINE, call).await {
             Ok(Ok(answer)) => {
                 self.succeeded();
                 return Ok(answer);
             }
-            Ok(Err(kube::Error::Api(status))) => match status.code {
-                409 => return Err(ApiError::Conflict(purpose)),
-                401 | 403 => ApiError::Denied(purpose, status.message),
-                _ => failed(status.message),
-            },
-            Ok(Err(error)) => failed(anyhow::Error::from(error).root_cause().to_string()),
-            Err(_) => failed(format!("no answer within {} s", DEADLINE.as_secs())),
+            Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
+                return Err(ApiError::Conflict(purpose));
+            }
+            Ok(Err(kube::Error::Api(status))) => status.message,
+            Ok(Err(error)) => anyhow::Error::from(error).root_cause().to_string(),
+            Err(_) => format!("no answer within {} s", DEADLINE.as_secs()),
         };
+        let error = ApiError::Failed(purpose, cause);
         self.fail(&error);
         Err(error)
     }

@@ -2,7 +2,7 @@
 
 use super::scale::remove;
 use crate::{
-    api::{ApiError, ApiServer},
+    api::ApiServer,
     files::{RunDirectory, write_private},
     member::{LocalMember, within},
     release::Pod,
@@ -104,8 +104,6 @@ impl Departure {
         let replicas = |set: StatefulSet| u32::try_from(set.spec?.replicas?).ok();
         match self.api.stateful_set().await.map(|set| set.map(replicas)) {
             Ok(None) => self.open_node(),
-            // An uninstallation may take the rights away first.
-            Err(ApiError::Denied(..)) => self.open_node().and(self.drain().await),
             // All members stop, so none could take the gateways.
             Ok(Some(None | Some(0))) => Ok(()),
             Ok(Some(Some(replicas))) if release.is_surplus(&self.name, replicas) => {
