@@ -4,7 +4,7 @@
 //! be routed through any member.
 //!
 //! A child protects its remote networks as a whole, whatever else its selectors name, unless it
-//! lets other traffic pass. It then has [`rules`] in place of prefixes.
+//! lets other traffic pass. It then has rules in place of prefixes.
 
 mod rules;
 
