@@ -137,7 +137,8 @@ impl ::prost::Name for TracePacketResponse {
 /// One step of a traced packet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TraceStep {
-    /// "selectors", "sa", "member", "rights", "route", "firewall", "nat", "peer" or "way back".
+    /// "selectors", "alias", "sa", "member", "rights", "route", "firewall", "nat", "peer" or
+    /// "way back".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Whether the packet passes; absent if that could not be examined.
@@ -2314,6 +2315,9 @@ pub struct ChildSa {
     pub local_ts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "7")]
     pub remote_ts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `NETWORK=ALIAS` for each network of the peer that our hosts see under other addresses.
+    #[prost(string, repeated, tag = "20")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Milliseconds since the Unix epoch.
     #[prost(uint64, tag = "8")]
     pub created_ms: u64,
@@ -3804,6 +3808,9 @@ pub struct Site {
     /// The networks behind the other gateway.
     #[prost(string, repeated, tag = "3")]
     pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `NETWORK=ALIAS` for each of them that our hosts see under other addresses.
+    #[prost(string, repeated, tag = "7")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The networks on this side; none for a route-based tunnel, which carries whatever is routed.
     #[prost(string, repeated, tag = "4")]
     pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -3840,6 +3847,10 @@ pub struct UpdateSiteRequest {
     /// The networks behind the other gateway; without any, they stay.
     #[prost(string, repeated, tag = "4")]
     pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// All aliases, as for AddSite. Without any, those of the remaining networks stay; one empty text
+    /// removes all.
+    #[prost(string, repeated, tag = "8")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The networks on this side; without any, they stay.
     #[prost(string, repeated, tag = "5")]
     pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -5750,6 +5761,10 @@ pub struct AddSiteRequest {
     /// The networks behind the other gateway.
     #[prost(string, repeated, tag = "3")]
     pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `NETWORK=ALIAS` for each of them that our hosts are to see under other addresses, as when
+    /// another site has the same network. If there is only one network, `ALIAS` is enough.
+    #[prost(string, repeated, tag = "10")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The networks on this side; by default those of the gateway's inner addresses.
     #[prost(string, repeated, tag = "4")]
     pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -5807,6 +5822,9 @@ pub struct AddSiteResponse {
     /// The networks behind the other gateway.
     #[prost(string, repeated, tag = "8")]
     pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `NETWORK=ALIAS` for each of them that has an alias.
+    #[prost(string, repeated, tag = "11")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The connection's proposal for IKE.
     #[prost(string, tag = "9")]
     pub ike_proposal: ::prost::alloc::string::String,

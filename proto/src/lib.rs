@@ -40,6 +40,20 @@ pub const EVERYBODY: &str = "everybody";
 /// `evergate-portal.path` starts the portal when it appears, and the portal ends when it goes.
 pub const PORTAL_MARKER: &str = "wanted";
 
+/// Lists a peer's networks, and after them the aliases under which our hosts see them. Each of
+/// `aliases` is `NETWORK=ALIAS`.
+pub fn with_aliases(networks: &[String], aliases: &[String], separator: &str) -> String {
+    let listed = networks.join(separator);
+    match (networks, aliases) {
+        (_, []) => listed,
+        ([network], [one]) if one.starts_with(&format!("{network}=")) => one.replace('=', " as "),
+        _ => format!(
+            "{listed} ({})",
+            aliases.join(separator).replace('=', " as ")
+        ),
+    }
+}
+
 impl admin::TrafficState {
     /// The name of a state in lists and metrics.
     pub fn label(self) -> &'static str {

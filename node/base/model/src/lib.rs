@@ -4,6 +4,7 @@
 //! Plain values, without I/O, clock or randomness. Replicated types are serialized as defined here,
 //! so changing their fields changes the replicated format.
 
+pub mod alias;
 mod iptfs;
 mod key_digest;
 mod lane;

@@ -95,7 +95,7 @@ macro_rules! arguments {
 arguments! {
     AddMemberRequest: name, address, learner, valid_for, replaces, arbiter;
     ApplyConfigRequest: expected_version, force, confirm_within_seconds;
-    AddSiteRequest: name, peer, remote_networks, local_networks, address, peer_id, vendor, options;
+    AddSiteRequest: name, peer, remote_networks, aliases, local_networks, address, peer_id, vendor, options;
     AddUserRequest: name, groups, addresses, expires_at_ms;
     ApproveDeviceRequest: login;
     BackupRequest: ;
@@ -136,7 +136,7 @@ arguments! {
     TerminateRequest: target;
     UnblockRequest: address, user;
     UpdateResourceRequest: kind, name, keys, before, options;
-    UpdateSiteRequest: name, peer, peer_id, remote_networks, local_networks, options;
+    UpdateSiteRequest: name, peer, peer_id, remote_networks, aliases, local_networks, options;
 }
 
 impl Arguments for CreateTokenRequest {

@@ -146,7 +146,7 @@ fn selectors(state: &State, name: &str) -> [Vec<TrafficSelector>; 2] {
     let [mut local, mut remote] = [Vec::new(), Vec::new()];
     for child in children.filter(|child| child.state == ChildState::Live) {
         local.extend(child.local_ts.iter());
-        remote.extend(child.remote_ts.iter());
+        remote.extend(child.aliases.translate_selectors(&child.remote_ts));
     }
     [local, remote]
 }

@@ -227,6 +227,7 @@ fn child_sa(node: &MemberContext, child: &ChildRecord) -> admin::ChildSa {
         ChildState::Live => ChildSaState::Live,
         ChildState::Replaced => ChildSaState::Replaced,
     };
+    let remote_ts = child.aliases.translate_selectors(&child.remote_ts);
     admin::ChildSa {
         name: child.name.clone(),
         spi_in: child.spi_in,
@@ -235,7 +236,8 @@ fn child_sa(node: &MemberContext, child: &ChildRecord) -> admin::ChildSa {
         suite: esp_suite(child.suite),
         wesp: child.suite.wesp,
         local_ts: child.local_ts.iter().map(ToString::to_string).collect(),
-        remote_ts: child.remote_ts.iter().map(ToString::to_string).collect(),
+        remote_ts: remote_ts.iter().map(ToString::to_string).collect(),
+        aliases: child.aliases.iter().map(|one| one.to_string()).collect(),
         created_ms: node.clock.shown(child.created),
         rekey_at_ms: child.rekey_at.map(|t| node.clock.shown(t)),
         expires_at_ms: child.expires_at.map(|t| node.clock.shown(t)),

@@ -186,7 +186,7 @@ maskable! {
 
 maskable! {
     ChildSa: name spi_in spi_out state suite local_ts remote_ts created_ms rekey_at_ms expires_at_ms
-    stats transport iptfs per_cpu cpu wesp
+    stats transport iptfs per_cpu cpu wesp aliases
 }
 
 /// The fields that a caller wants. An empty list stands for all.

@@ -21,6 +21,7 @@ pub(crate) fn of(plane: &dyn DataPlane) -> MemberCapabilities {
         (MemberCapabilities::IPTFS, plane.iptfs),
         (MemberCapabilities::TCP, plane.tcp),
         (MemberCapabilities::MARKS, plane.marks),
+        (MemberCapabilities::ALIASES, plane.aliases),
         (MemberCapabilities::OFFLOAD, plane.offload),
         (MemberCapabilities::RELAY, relays),
     ];
@@ -97,6 +98,8 @@ fn lack(child: &ChildConfig, can: MemberCapabilities) -> Option<&'static str> {
         Some("WESP")
     } else if !child.marks.is_none() && !can.has(MemberCapabilities::MARKS) {
         Some("its marks")
+    } else if !child.aliases.is_empty() && !can.has(MemberCapabilities::ALIASES) {
+        Some("its alias")
     } else if child.mode.is_paced() && !can.has(MemberCapabilities::IPTFS) {
         Some("its iptfs_bandwidth")
     } else if child.hw_offload == HwOffload::Crypto && !can.has(MemberCapabilities::OFFLOAD) {

@@ -14,7 +14,7 @@ use evergate_host::{
     packet_path::{Fate, Packet, SampleSettings},
 };
 use evergate_ike::{
-    policy::{ChildConfig, Policy},
+    policy::{ChildConfig, Connection, Policy},
     record::{ChildRecord, ChildState, Record},
 };
 use evergate_member::cluster::MemberContext;
@@ -110,7 +110,7 @@ impl Monitor {
             "packet"
         };
         let last = steps.last()?;
-        let text = match last.passes {
+        let mut text = match last.passes {
             Some(true) => format!(
                 "the packet and its answer pass {}; the hosts at both ends were not asked",
                 node.name
@@ -127,6 +127,10 @@ impl Monitor {
                 last.name
             ),
         };
+        let is_outside_tunnels = steps.iter().all(|step| step.name != "member");
+        if is_outside_tunnels && let Some(aliases) = aliases_of(&policy, packet.destination.ip()) {
+            text += &format!("; a partner's host is reached by its alias: {aliases}");
+        }
         Some(TracePacketResponse {
             passes: last.passes,
             steps,
@@ -342,6 +346,11 @@ impl Tracer<'_> {
                 record.connection
             ),
         )?;
+        let alias = flow.remote().ip();
+        let real = child.aliases.translate(alias);
+        if real != alias {
+            self.step("alias", true, format!("{alias} is {real} at the peer"))?;
+        }
         let is_here = self.member(&record)?;
         let parts = &self.node.gateways.parts;
         if let Some(rights) = parts.rights.of(record.id) {
@@ -497,6 +506,24 @@ impl Tracer<'_> {
             ),
         }
     }
+}
+
+/// The first aliases of an address, which may have been traced in place of one of them.
+fn aliases_of(policy: &Policy, real: IpAddr) -> Option<String> {
+    const LISTED: usize = 5;
+    let has_aliases = |c: &Connection| c.children.iter().any(|child| !child.aliases.is_empty());
+    let has_it = |child: &&ChildConfig| child.aliases.iter().any(|one| one.real.contains(&real));
+    let connections = policy.connections.with_settings(has_aliases).into_iter();
+    let found = connections.filter_map(|connection| {
+        let alias = connection
+            .children
+            .iter()
+            .find(has_it)?
+            .aliases
+            .translate(real);
+        Some(format!("{alias} at {:?}", connection.name))
+    });
+    Some(Vec::from_iter(found.take(LISTED)).join(", ")).filter(|all| !all.is_empty())
 }
 
 /// Finds the Child SA that takes a packet, or else one whose peer has the packet's remote end.

@@ -58,6 +58,18 @@ pub fn too_big(packet: &[u8], mtu: usize, source: IpAddr) -> Option<Vec<u8>> {
 /// `None` if the packet is not an ICMP error, is a fragment, is not addressed to the quoted
 /// packet's sender, or quotes too little.
 pub fn reply_selectors(packet: &[u8], inner: &InnerPacket) -> Option<PacketSelectors> {
+    let (_, about) = quoted(packet, inner).filter(|_| inner.fragment == Fragment::No)?;
+    let about = about.selectors;
+    (about.source == inner.selectors.destination).then_some(PacketSelectors {
+        source: about.destination,
+        destination: about.source,
+        protocol: about.protocol,
+        ports: about.ports.map(|(from, to)| (to, from)),
+    })
+}
+
+/// The packet that an ICMP error quotes, and its offset.
+pub(crate) fn quoted(packet: &[u8], inner: &InnerPacket) -> Option<(usize, InnerPacket)> {
     let (type_and_code, _) = inner.selectors.ports?;
     let is_error = match inner.selectors.protocol {
         // Unreachable, source quench, time exceeded, parameter problem.
@@ -65,10 +77,11 @@ pub fn reply_selectors(packet: &[u8], inner: &InnerPacket) -> Option<PacketSelec
         ICMPV6 => type_and_code >> 8 < 128,
         _ => false,
     };
-    if !is_error || inner.fragment != Fragment::No {
+    if !is_error {
         return None;
     }
-    let quoted = packet.get(inner.upper_offset + ICMP_HEADER_LEN..inner.total_len)?;
+    let at = inner.upper_offset + ICMP_HEADER_LEN;
+    let quoted = packet.get(at..inner.total_len)?;
     let mut whole = quoted.to_vec();
     // The quoted packet may be truncated while its header still has the original length.
     let len = saturate(quoted.len());
@@ -80,13 +93,7 @@ pub fn reply_selectors(packet: &[u8], inner: &InnerPacket) -> Option<PacketSelec
         }
         _ => return None,
     }
-    let about = packet::parse(&whole).ok()?.selectors;
-    (about.source == inner.selectors.destination).then_some(PacketSelectors {
-        source: about.destination,
-        destination: about.source,
-        protocol: about.protocol,
-        ports: about.ports.map(|(from, to)| (to, from)),
-    })
+    Some((at, packet::parse(&whole).ok()?))
 }
 
 /// Whether the packet is an ICMP error or redirect, or an ICMP message whose type we cannot

@@ -10,6 +10,7 @@
 //! can never use the same IV.
 
 pub mod aggfrag;
+pub mod alias;
 mod checksum;
 pub mod fragment;
 pub mod icmp;

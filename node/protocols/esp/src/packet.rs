@@ -75,14 +75,14 @@ evergate_catalog::limits! {
 /// No reassembled packet is longer than this.
 const MAX_LEN: usize = 65535;
 
-const ICMP: u8 = 1;
+pub(crate) const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-const DCCP: u8 = 33;
-const ICMPV6: u8 = 58;
+pub(crate) const DCCP: u8 = 33;
+pub(crate) const ICMPV6: u8 = 58;
 const SCTP: u8 = 132;
-const MOBILITY: u8 = 135;
-const UDP_LITE: u8 = 136;
+pub(crate) const MOBILITY: u8 = 135;
+pub(crate) const UDP_LITE: u8 = 136;
 
 const HOP_BY_HOP: u8 = 0;
 const FRAGMENT: u8 = 44;

@@ -54,7 +54,8 @@ use crate::{
     proposal::{AlgorithmProfile, EspProposal, IkeProposal},
 };
 use evergate_model::{
-    GatewayId, HeaderPolicy, HwOffload, IptfsSettings, Marks, Secret, selector::SelectorTemplate,
+    GatewayId, HeaderPolicy, HwOffload, IptfsSettings, Marks, Secret, alias::Aliases,
+    selector::SelectorTemplate,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -390,8 +391,11 @@ pub struct ChildConfig {
     pub name: String,
     /// Local traffic selectors.
     pub local_ts: Vec<SelectorTemplate>,
-    /// Remote traffic selectors.
+    /// Remote traffic selectors, with the [aliases](Self::aliases) in place of the real networks.
     pub remote_ts: Vec<SelectorTemplate>,
+    /// The translation of the peer's networks.
+    #[serde(default, skip_serializing_if = "Aliases::is_empty")]
+    pub aliases: Aliases,
     /// Whether packets of the remote networks that the selectors do not name follow the host's
     /// routes. Otherwise they are dropped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

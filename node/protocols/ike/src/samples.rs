@@ -14,7 +14,8 @@ use crate::{
     },
 };
 use evergate_model::{
-    GatewayId, HeaderPolicy, HwOffload, Marks, Mode, SaId, Secret, ShortList, Transport, UnixMillis,
+    GatewayId, HeaderPolicy, HwOffload, Marks, Mode, SaId, Secret, ShortList, Transport,
+    UnixMillis, alias::Aliases,
 };
 use std::time::Duration;
 
@@ -88,6 +89,7 @@ pub fn child_config() -> ChildConfig {
         headers: HeaderPolicy::default(),
         marks: Marks::default(),
         interface: None,
+        aliases: Aliases::default(),
         pass_other_traffic: false,
         pass_from: Vec::new(),
         priority: 0,
@@ -126,6 +128,7 @@ pub fn child(spi_in: u32) -> ChildRecord {
         expires_at: None,
         initiated: false,
         deadline: None,
+        aliases: Aliases::default(),
         lowest_nonce: vec![3; 32],
         per_cpu: None,
         replaces: None,

@@ -31,6 +31,8 @@ impl MemberCapabilities {
     pub const IPTFS: Self = Self(1 << 7);
     /// Relaying ESP and protected packets to other members, which shared gateways need.
     pub const RELAY: Self = Self(1 << 10);
+    /// Aliases for the networks of peers.
+    pub const ALIASES: Self = Self(1 << 11);
     /// All capabilities known to this version.
     pub const KNOWN: Self = Self(
         Self::IMPLICIT_IV.0
@@ -40,6 +42,7 @@ impl MemberCapabilities {
             | Self::TCP.0
             | Self::MARKS.0
             | Self::RELAY.0
+            | Self::ALIASES.0
             | Self::OFFLOAD.0,
     );
     /// The default for a member that has not reported its capabilities.

@@ -25,10 +25,11 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 /// The fields of AddSite and UpdateSite, and the arguments that give them.
-const ARGUMENTS: [(&str, &str); 8] = [
+const ARGUMENTS: [(&str, &str); 9] = [
     ("name", "NAME"),
     ("peer", "--peer"),
     ("remote_networks", "--remote-net"),
+    ("aliases", "--alias"),
     ("local_networks", "--local-net"),
     ("address", "--address"),
     ("peer_id", "--peer-id"),
@@ -72,6 +73,10 @@ pub(super) struct AddArgs {
     /// The networks behind the other gateway
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', required = true)]
     remote_net: Vec<String>,
+    /// The prefix under which hosts on this side see such a network, as when another site has the
+    /// same one. With several networks, say which: NETWORK=ALIAS
+    #[arg(long, value_name = "ALIAS", value_delimiter = ',')]
+    alias: Vec<String>,
     /// The networks on this side; by default those of the gateway's inner addresses
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     local_net: Vec<String>,
@@ -100,7 +105,7 @@ pub(super) struct AddArgs {
 #[derive(Debug, clap::Args)]
 #[command(group(
     clap::ArgGroup::new("change")
-        .args(["peer", "remote_net", "local_net", "peer_id", "secret_file"])
+        .args(["peer", "remote_net", "alias", "local_net", "peer_id", "secret_file"])
         .required(true)
         .multiple(true)
 ))]
@@ -114,6 +119,9 @@ pub(super) struct SetArgs {
     /// All networks behind the other gateway
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     remote_net: Vec<String>,
+    /// All aliases of those networks, as for `site add`, or "" for none
+    #[arg(long, value_name = "ALIAS", value_delimiter = ',')]
+    alias: Vec<String>,
     /// All networks on this side
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     local_net: Vec<String>,
@@ -190,6 +198,7 @@ async fn set(
         peer: wanted.peer.clone(),
         peer_id: wanted.peer_id.clone(),
         remote_networks: wanted.remote_net.clone(),
+        aliases: wanted.alias.clone(),
         local_networks: wanted.local_net.clone(),
         secret: secret
             .map(|key| key.as_str().to_owned())
@@ -199,7 +208,12 @@ async fn set(
     let done = client.update_site(timed(arguments, request)).await;
     let done = done.map_err(|status| refusal(arguments, &status, &ARGUMENTS))?;
     let text = edited(arguments, done.get_ref(), &wanted.terms);
-    if !done.get_ref().changed || wanted.terms.dry_run {
+    let concerns_peer = wanted.peer.is_some()
+        || wanted.peer_id.is_some()
+        || wanted.secret_file.is_some()
+        || !wanted.remote_net.is_empty()
+        || !wanted.local_net.is_empty();
+    if !done.get_ref().changed || wanted.terms.dry_run || !concerns_peer {
         return Ok(text);
     }
     let advice = "Make the same change at the other end; `evergate ctl site settings` prints its settings.\n";
@@ -228,6 +242,7 @@ async fn add(
         name: wanted.name.clone(),
         peer: wanted.peer.clone().unwrap_or_default(),
         remote_networks: wanted.remote_net.clone(),
+        aliases: wanted.alias.clone(),
         local_networks: wanted.local_net.clone(),
         address: wanted.address.map(|a| a.to_string()).unwrap_or_default(),
         peer_id: wanted.peer_id.clone().unwrap_or_default(),
@@ -315,7 +330,7 @@ fn added(
     let value = json!({
         "connection": wanted.name, "address": site.address, "peer_id": site.peer_id,
         "local_networks": site.local_networks, "remote_networks": site.remote_networks,
-        "secret": key, "ike_proposal": site.ike_proposal,
+        "aliases": site.aliases, "secret": key, "ike_proposal": site.ike_proposal,
         "esp_proposal": site.esp_proposal, "warnings": warnings, "settings": settings.text,
         "instructions": settings.instructions,
     });

@@ -179,7 +179,7 @@ pub(super) fn sas(sas: &[IkeSa], now_ms: u64) -> String {
                 child_state(c).to_owned(),
                 spi32(c.spi_out),
                 c.local_ts.join(","),
-                c.remote_ts.join(","),
+                evergate_proto::with_aliases(&c.remote_ts, &c.aliases, ","),
                 bytes,
             ]
         });

@@ -84,7 +84,7 @@ impl Tunnel {
                 );
             }
             let ours = whole_networks(&one.local_ts)?;
-            let theirs = whole_networks(&one.remote_ts)?;
+            let theirs = whole_networks(&one.aliases.translate_templates(&one.remote_ts))?;
             children.push(Networks { ours, theirs });
         }
         let peer = single(&connection.remote_addrs);

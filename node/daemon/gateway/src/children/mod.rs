@@ -80,6 +80,7 @@ impl ChildSettings {
             source_hint: None,
             local_ts: child.local_ts.to_vec(),
             remote_ts: child.remote_ts.to_vec(),
+            aliases: child.aliases.clone(),
             outbound_active: child.state == ChildState::Live,
             created_at: child.created.0,
             defer_for: inactive.defer_for,

@@ -3,8 +3,8 @@
 //!
 //! Connections are *alike* if they differ only in their names and those of their children, in
 //! `remote_addrs`, `remote_names`, an exact `remote_id`, the first round's pinned certificates and
-//! raw keys, and `remote_ts`. They agree in which of these they have, in whether a remote address
-//! is a single one, and in whether there are fixed and `dynamic` remote selectors.
+//! raw keys, `remote_ts` and aliases. They agree in which of these they have, in whether a remote
+//! address is a single one, and in whether there are fixed and `dynamic` remote selectors.
 
 use super::{Connection, IndexKey, RemoteAuth, Resources, lookup::Key};
 use crate::{encoding::encode, identity::IdPattern};
@@ -35,6 +35,7 @@ impl Connection {
             let remote = take(&mut child.remote_ts);
             let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
             has.extend([remote.iter().any(is_fixed), remote.iter().all(is_fixed)]);
+            has.push(take(&mut child.aliases).is_empty());
             child.name.clear();
         }
         IndexKey::of(&&encode(&(shared, has))[..]).0

@@ -3,7 +3,8 @@
 use super::Deadline;
 use crate::crypto::EspSuite;
 use evergate_model::{
-    InterfaceId, Mode, PerCpu, Secret, ShortList, UnixMillis, selector::TrafficSelector,
+    InterfaceId, Mode, PerCpu, Secret, ShortList, UnixMillis, alias::Aliases,
+    selector::TrafficSelector,
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -36,8 +37,11 @@ pub struct ChildRecord {
     pub interface: Option<InterfaceId>,
     /// Local traffic selectors.
     pub local_ts: ShortList<TrafficSelector>,
-    /// Remote traffic selectors.
+    /// Remote traffic selectors, with the [aliases](Self::aliases) in place of the real networks.
     pub remote_ts: ShortList<TrafficSelector>,
+    /// The translation of the peer's networks under which the selectors were negotiated.
+    #[serde(default)]
+    pub aliases: Aliases,
     /// Creation time.
     pub created: UnixMillis,
     /// Rekey time, if any.

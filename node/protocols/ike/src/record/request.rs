@@ -2,7 +2,7 @@
 
 use super::{Datagrams, MobikePurpose, MobikeRequest, QcdState, ReplayEdge};
 use crate::crypto::{EspSuite, IkeSuite, KeyPair};
-use evergate_model::{Mode, SaId, Secret, UnixMillis, selector::TrafficSelector};
+use evergate_model::{Mode, SaId, Secret, UnixMillis, alias::Aliases, selector::TrafficSelector};
 use serde::{Deserialize, Serialize};
 
 /// An unanswered request, as first sent.
@@ -125,6 +125,9 @@ pub struct AgreedChild {
     pub local_ts: Vec<TrafficSelector>,
     /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
+    /// The translation of the peer's networks.
+    #[serde(default)]
+    pub aliases: Aliases,
     /// The nonce of the exchange's initiator.
     pub nonce_i: Vec<u8>,
     /// The nonce of its responder.

@@ -345,7 +345,8 @@ impl<'e> StepContext<'_, 'e> {
                 false,
             )));
             payloads.push(Payload::TsI(state.child.local_ts.clone()));
-            payloads.push(Payload::TsR(state.child.remote_ts.clone()));
+            let remote_ts = child.aliases.translate_selectors(&state.child.remote_ts);
+            payloads.push(Payload::TsR(remote_ts));
             payloads.extend(wesp::request(child));
         }
         payloads.extend(self.offer_mobike(config));

@@ -9,7 +9,9 @@ use super::{
     diagnosis::configured_selectors,
     ending::inbound_grace,
     init::nonce,
-    labels, per_cpu, transport_mode, wesp,
+    labels, per_cpu,
+    transport_mode::{self, SelectorSets},
+    wesp,
 };
 use crate::{
     crypto::{ChildKeys, EspSuite},
@@ -23,6 +25,7 @@ use crate::{
 };
 use evergate_model::{
     Mode, Secret,
+    alias::Aliases,
     selector::{TrafficSelector, covers, narrow},
 };
 use std::time::Duration;
@@ -73,6 +76,7 @@ pub(super) struct ChildParams {
     pub(super) mode: Mode,
     pub(super) local_ts: Vec<TrafficSelector>,
     pub(super) remote_ts: Vec<TrafficSelector>,
+    pub(super) aliases: Aliases,
     /// Whether both ends sent SA_RESOURCE_INFO.
     pub(super) per_cpu: bool,
 }
@@ -250,8 +254,9 @@ impl<'e> EstablishedContext<'_, 'e> {
         let (mode, (local_ts, remote_ts)) = match transport {
             Some((seen, sides)) => (Mode::Transport(seen), sides),
             None => {
-                let (local, remote) = self.allowed_in_place_of(config, request.replaces);
-                (Mode::Tunnel, (narrow(ts_r, &local), narrow(ts_i, &remote)))
+                let (local, remote) = self.negotiable(config, request.replaces);
+                let remote = config.aliases.translate_selectors(&narrow(ts_i, &remote));
+                (Mode::Tunnel, (narrow(ts_r, &local), remote))
             }
         };
         let (remote_ts, others) = self.without_foreign(remote_ts);
@@ -274,6 +279,12 @@ impl<'e> EstablishedContext<'_, 'e> {
                 None
             }
         }
+    }
+
+    /// The selectors that a child allows, as the peer would write them.
+    fn negotiable(&mut self, config: &ChildConfig, replaced: Option<u32>) -> SelectorSets {
+        let (local, remote) = self.allowed_in_place_of(config, replaced);
+        (local, config.aliases.translate_selectors(&remote))
     }
 
     /// Negotiates IP-TFS, the ESP proposal and WESP.
@@ -323,6 +334,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             mode,
             local_ts: local_ts.clone(),
             remote_ts: remote_ts.clone(),
+            aliases: config.aliases.clone(),
             nonce_i: request.nonce_i.to_vec(),
             nonce_r: request.nonce_r.to_vec(),
             replaces: request.replaces,
@@ -336,6 +348,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         answer.extend((!request.in_auth).then(|| Payload::Nonce(request.nonce_r.to_vec())));
         answer.extend(wesp::response(chosen.suite.wesp));
         answer.extend(ke.map(Payload::Ke));
+        let remote_ts = config.aliases.translate_selectors(&remote_ts);
         answer.extend([Payload::TsI(remote_ts), Payload::TsR(local_ts)]);
         answer.extend(more);
         if !request.in_auth {
@@ -355,7 +368,7 @@ impl<'e> EstablishedContext<'_, 'e> {
     ) -> Vec<&'e ChildConfig> {
         let are_same = |a: &[TrafficSelector], b: &[TrafficSelector]| covers(a, b) && covers(b, a);
         configs.sort_by_cached_key(|config| {
-            let (local, remote) = self.allowed_in_place_of(config, request.replaces);
+            let (local, remote) = self.negotiable(config, request.replaces);
             !(are_same(&local, ours) && are_same(&remote, theirs))
         });
         configs
@@ -376,7 +389,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         {
             let has = |all: &[TrafficSelector], one| all.iter().any(|ts| ts.contains(one));
             configs.sort_by_cached_key(|config| {
-                let (local, remote) = self.allowed_in_place_of(config, request.replaces);
+                let (local, remote) = self.negotiable(config, request.replaces);
                 !(has(&local, &our) && has(&remote, &their))
             });
         }
@@ -404,6 +417,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             mode: goal.mode,
             local_ts: goal.local_ts,
             remote_ts: goal.remote_ts,
+            aliases: goal.aliases,
             per_cpu: goal.per_cpu,
         };
         let shared = secret.as_ref();
@@ -497,6 +511,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             interface: config.interface_id(),
             local_ts: terms.local_ts.into(),
             remote_ts: terms.remote_ts.into(),
+            aliases: terms.aliases,
             created: now,
             rekey_at: after(rekey_in),
             expires_at: after(config.life_time),

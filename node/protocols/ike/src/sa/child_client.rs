@@ -20,6 +20,7 @@ use crate::{
 };
 use evergate_model::{
     Secret,
+    alias::Aliases,
     selector::{SelectorTemplate, TrafficSelector},
 };
 use std::{
@@ -118,7 +119,7 @@ impl EstablishedContext<'_, '_> {
             }));
         }
         payloads.push(Payload::TsI(local_ts.clone()));
-        payloads.push(Payload::TsR(remote_ts.clone()));
+        payloads.push(Payload::TsR(config.aliases.translate_selectors(&remote_ts)));
         payloads.extend(wesp::request(config));
         payloads.extend(self.widen_window());
         let offer = ChildOffer {
@@ -275,7 +276,7 @@ impl EstablishedContext<'_, '_> {
             child_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid Child SA SPI"))?;
         let (mode, (local_ts, remote_ts)) = self.agreed_mode(&offer, payloads, (ts_i, ts_r))?;
         let mode = aggfrag::agreed(config, &offer, payloads, mode)?;
-        let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
+        let remote_ts = self.accept_selectors(&offer, &config.aliases, (&local_ts, &remote_ts))?;
         if !are_usable(config, &local_ts, &remote_ts) {
             return Err(Failure::Invalid(
                 "the selectors name message types that the child does not allow",
@@ -296,6 +297,7 @@ impl EstablishedContext<'_, '_> {
                 mode,
                 local_ts,
                 remote_ts,
+                aliases: config.aliases.clone(),
                 nonce_i: offer.nonce,
                 nonce_r: nonce_r.to_vec(),
                 replaces: offer.replaces,
@@ -313,6 +315,7 @@ impl EstablishedContext<'_, '_> {
             mode,
             local_ts,
             remote_ts,
+            aliases: config.aliases.clone(),
             per_cpu,
         };
         let shared = shared.as_ref();
@@ -338,16 +341,20 @@ impl EstablishedContext<'_, '_> {
     fn accept_selectors(
         &mut self,
         offer: &ChildOffer,
-        local_ts: &[TrafficSelector],
-        remote_ts: Vec<TrafficSelector>,
+        aliases: &Aliases,
+        (local_ts, answered): (&[TrafficSelector], &[TrafficSelector]),
     ) -> Result<Vec<TrafficSelector>, Failure> {
+        let remote_ts = aliases.translate_selectors(answered);
         let within = |ts: &[TrafficSelector], offered: &[TrafficSelector]| {
             !ts.is_empty() && ts.iter().all(|t| offered.iter().any(|o| o.contains(t)))
         };
         if !within(local_ts, &offer.local_ts) || !within(&remote_ts, &offer.remote_ts) {
-            let ours = sides(&offer.local_ts, &offer.remote_ts);
+            let ours = sides(
+                &offer.local_ts,
+                &aliases.translate_selectors(&offer.remote_ts),
+            );
             return Err(Failure::NoSelectors(Mismatch::selectors(
-                (local_ts, &remote_ts),
+                (local_ts, answered),
                 ours,
             )));
         }

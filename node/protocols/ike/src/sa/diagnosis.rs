@@ -126,7 +126,10 @@ pub(super) fn sides<T: Display + PartialEq>(local: &[T], remote: &[T]) -> String
 pub(super) fn configured_selectors<'a>(
     children: impl IntoIterator<Item = &'a ChildConfig>,
 ) -> String {
-    let of = |c: &ChildConfig| format!("{}: {}", c.name, sides(&c.local_ts, &c.remote_ts));
+    let of = |c: &ChildConfig| {
+        let remote_ts = c.aliases.translate_templates(&c.remote_ts);
+        format!("{}: {}", c.name, sides(&c.local_ts, &remote_ts))
+    };
     list(children.into_iter().map(of))
 }
 

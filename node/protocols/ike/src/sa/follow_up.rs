@@ -322,6 +322,7 @@ impl EstablishedContext<'_, '_> {
             mode: goal.mode,
             local_ts: goal.local_ts.clone(),
             remote_ts: goal.remote_ts.clone(),
+            aliases: goal.aliases.clone(),
             per_cpu: goal.per_cpu,
         };
         let origin = ChildOrigin {

@@ -452,5 +452,6 @@ impl Case<'_> {
         }
         within(&child.local_ts, &local, &[])
             && within(&child.remote_ts, &config.remote_ts, &self.sa.peer_vips)
+            && child.aliases.agree_on(&config.aliases, &child.remote_ts)
     }
 }

@@ -17,6 +17,7 @@ use evergate_ike::{
 };
 use evergate_model::{
     GatewayId, HeaderPolicy, HwOffload, IptfsSettings, Mark, Marks, Secret, UnixMillis,
+    alias::Aliases,
     portal::*,
     selector::{SelectorTemplate, TrafficSelector},
 };
@@ -140,7 +141,7 @@ structs! {
         local_ts remote_ts mode esp_proposals wesp rekey_time life_time is_life_time_strict
         rand_time bytes packets inactivity start_action close_action dpd_action replay_window
         headers marks interface nat = "" priority per_cpu_sas max_per_cpu_sas hw_offload updown
-    } since THIRD { pass_other_traffic pass_from = "local_ts" };
+    } since THIRD { pass_other_traffic pass_from = "local_ts" aliases = "alias" };
     ChildNat { snat netmap };
     EspProposal { encryption integrity groups additional esn responder_only };
     Volume { rekey life rand };
@@ -277,7 +278,7 @@ impl<T: Versioned> Versioned for Vec<T> {
     }
 }
 
-values!(ManagedEntries);
+values!(ManagedEntries, Aliases);
 
 impl Versioned for Patch {
     fn needs(&self) -> Need {

@@ -2,8 +2,8 @@
 
 use crate::{Cipher, Gate, InboundActivity};
 use evergate_model::{
-    HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, PerCpu, TcpEnd, rights::Rights,
-    selector::TrafficSelector,
+    HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, PerCpu, TcpEnd, alias::Aliases,
+    rights::Rights, selector::TrafficSelector,
 };
 use std::{
     fmt,
@@ -46,6 +46,9 @@ pub struct ChildSa {
     pub local_ts: Vec<TrafficSelector>,
     /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
+    /// The translation of the peer's addresses inside ESP. All else, `remote_ts` included, has the
+    /// aliases. Not in transport mode.
+    pub aliases: Aliases,
     /// Whether the peer is a client with an address from us. No router is behind such a peer, so
     /// even its ICMP errors must come from an address within `remote_ts`.
     pub peer_is_client: bool,

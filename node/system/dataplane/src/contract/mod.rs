@@ -389,6 +389,8 @@ pub struct Capabilities {
     pub tcp: bool,
     /// [`ChildSa::marks`].
     pub marks: bool,
+    /// [`ChildSa::aliases`].
+    pub aliases: bool,
     /// [`HwOffload::Crypto`](evergate_model::HwOffload::Crypto). Every plane accepts optional
     /// offload.
     pub offload: bool,

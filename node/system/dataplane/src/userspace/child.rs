@@ -11,7 +11,9 @@ use crate::{
 };
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_esp::{
-    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag, mtu,
+    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag,
+    alias::{self, PeerEnd},
+    mtu,
     packet::{Fragment, InnerPacket, is_source_routed},
     prefetch, prefetch_prefix,
     transport::TransportAddresses,
@@ -19,9 +21,11 @@ use evergate_esp::{
 };
 use evergate_model::{
     HeaderPolicy, Mode,
+    alias::Aliases,
     rights::{Payload, Rights, Way},
 };
 use std::{
+    borrow::Cow,
     mem::offset_of,
     net::IpAddr,
     ops::Range,
@@ -59,6 +63,8 @@ pub(crate) struct UserspaceChild {
     steering: Option<Box<Steering>>,
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
     pub(crate) transport: Option<Box<TransportAddresses>>,
+    /// See [`ChildSa::aliases`]. Boxed likewise.
+    aliases: Option<Box<Aliases>>,
     /// The SA's place in a group of per-CPU SAs. Boxed, because few SAs are in a group.
     pub(crate) per_cpu: Option<Box<GroupSlot>>,
     /// The state of IP-TFS mode. Boxed likewise.
@@ -143,6 +149,7 @@ impl UserspaceChild {
                 Mode::Tunnel | Mode::Transport(_) => None,
             },
             transport: ends(sa).map(Box::new),
+            aliases: (!sa.aliases.is_empty()).then(|| Box::new(sa.aliases.clone())),
             per_cpu: None,
             rights: ArcSwapOption::new(sa.rights.clone()),
             gate: Arc::clone(&sa.gate),
@@ -248,6 +255,23 @@ impl UserspaceChild {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Exchanges the peer's address in an inner packet and its alias, if it has one.
+    #[inline]
+    pub(crate) fn translate(&self, packet: &mut [u8], end: PeerEnd) {
+        if let Some(aliases) = &self.aliases {
+            alias::translate(packet, end, aliases);
+        }
+    }
+
+    /// An outbound packet as the peer must get it. The original is kept for a retry on another SA.
+    pub(crate) fn for_peer<'p>(&self, packet: &'p [u8]) -> Cow<'p, [u8]> {
+        let mut packet = Cow::Borrowed(packet);
+        if self.aliases.is_some() {
+            self.translate(packet.to_mut(), PeerEnd::Destination);
+        }
+        packet
     }
 
     /// The largest inner packet for this path MTU.

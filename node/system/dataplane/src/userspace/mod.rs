@@ -301,6 +301,7 @@ impl DataPlane for Userspace {
             udp_encapsulation: true,
             plain_esp: true,
             wesp: true,
+            aliases: true,
             transport_mode: true,
             iptfs: true,
             tcp: true,

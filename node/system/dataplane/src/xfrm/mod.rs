@@ -259,6 +259,7 @@ impl DataPlane for Xfrm {
             udp_encapsulation: true,
             plain_esp: true,
             wesp: false,
+            aliases: false,
             transport_mode: false,
             iptfs: false,
             tcp: false,
@@ -275,6 +276,9 @@ impl DataPlane for Xfrm {
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {
         if child.wesp {
             return Err(PlaneError::Unsupported("the kernel has no WESP"));
+        }
+        if !child.aliases.is_empty() {
+            return Err(PlaneError::Unsupported("the kernel has no aliases"));
         }
         marks::check(child.marks, self.shared.tag.mark)?;
         let hint = child.source_hint.map(|s| (ranges(&child.remote_ts), s));

@@ -289,6 +289,7 @@ impl Case {
             per_cpu: None,
             offload: HwOffload::No,
             peer_is_client: false,
+            aliases: evergate_model::alias::Aliases::default(),
             rights: None,
             source_hint: Some(format!("10.{n}.0.1").parse().unwrap()),
             gate: Arc::default(),

@@ -119,7 +119,7 @@ pub(super) fn of_children(connection: &Connection, key: &str) -> String {
 /// The networks behind the other end.
 pub(super) fn remote_networks(connection: &Connection) -> String {
     match &connection.site {
-        Some(site) => site.remote_networks.join(", "),
+        Some(site) => evergate_proto::with_aliases(&site.remote_networks, &site.aliases, ", "),
         None => of_children(connection, "remote_ts"),
     }
 }

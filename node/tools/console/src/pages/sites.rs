@@ -28,11 +28,12 @@ use tonic::{Code, Status};
 const SITES: (&str, &str) = ("/sites", "Sites");
 
 /// The fields of the forms, which have the names of the API.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "name",
     "vendor",
     "peer",
     "remote_networks",
+    "aliases",
     "local_networks",
     "address",
     "peer_id",
@@ -130,6 +131,7 @@ fn with_networks(command: Command, form: &Fields) -> Command {
     let secret = if form.has("secret") { "FILE" } else { "" };
     command
         .option("--remote-net", &form.words("remote_networks").join(","))
+        .option("--alias", &form.words("aliases").join(","))
         .option("--local-net", &form.words("local_networks").join(","))
         .option("--secret-file", secret)
 }
@@ -142,6 +144,7 @@ async fn add(Submitted(visit, form): Submitted) -> Page {
             vendor: text("vendor"),
             peer: text("peer"),
             remote_networks: form.words("remote_networks"),
+            aliases: form.words("aliases"),
             local_networks: form.words("local_networks"),
             address: text("address"),
             peer_id: text("peer_id"),
@@ -200,10 +203,11 @@ fn show_existing(visit: &Visit, task: Task<'_>, site: Site) -> Page {
 }
 
 /// The fields of a site's form, each with the hidden one that has its first value.
-const EDITABLE: [(&str, &str); 4] = [
+const EDITABLE: [(&str, &str); 5] = [
     ("peer", "first_peer"),
     ("peer_id", "first_peer_id"),
     ("remote_networks", "first_remote_networks"),
+    ("aliases", "first_aliases"),
     ("local_networks", "first_local_networks"),
 ];
 
@@ -221,6 +225,7 @@ async fn edit_form(visit: Visit, Path(name): Path<String>) -> Page {
         site.peer.clone(),
         site.peer_id.clone(),
         site.remote_networks.join(", "),
+        site.aliases.join(", "),
         site.local_networks.join(", "),
     ];
     let mut form = Fields::default();
@@ -236,12 +241,18 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
     let site = site_named(&visit, &name).await?;
     let text = |field| is_edited(&form, field).then(|| form.get(field).to_owned());
     let words = |field| text(field).map_or(Vec::new(), |_| form.words(field));
+    let removes_aliases =
+        !site.aliases.is_empty() && text("aliases").is_some() && words("aliases").is_empty();
     let call = |options| {
         let request = UpdateSiteRequest {
             name: name.clone(),
             peer: text("peer"),
             peer_id: text("peer_id"),
             remote_networks: words("remote_networks"),
+            aliases: match removes_aliases {
+                true => vec![String::new()],
+                false => words("aliases"),
+            },
             local_networks: words("local_networks"),
             secret: form.exact("secret").to_owned(),
             options: Some(options),
@@ -257,6 +268,9 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
         if is_edited(&form, field) && form.get(field) != before {
             command = command.word(option).word(form.get(field));
         }
+    }
+    if removes_aliases {
+        command = command.word("--alias").word("");
     }
     let mut task = editing(&name, &form);
     match task

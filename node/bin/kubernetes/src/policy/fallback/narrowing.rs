@@ -3,7 +3,7 @@
 
 use super::{
     extent::{Kind, compare, list, selectors, texts},
-    networks::{is_pass, meets, remote_networks},
+    networks::{aliases, drop_unused_aliases, is_pass, meets, remote_networks},
     rounds, rounds_mut,
 };
 use crate::policy::fragment::Entry;
@@ -308,9 +308,10 @@ impl Terms<'_> {
             let before = remote_networks(former);
             let staying = before.iter().flat_map(|old| {
                 let moved = self.moved.iter();
-                moved.filter_map(|other| Some(old.intersect(other)?.to_string().into()))
+                moved.filter_map(|other| old.intersect(other))
             });
-            own.extend(staying);
+            let staying = aliases(former).translate_selectors(&Vec::from_iter(staying));
+            own.extend(staying.iter().map(|one| one.to_string().into()));
         }
         if cut.contains_key("pass_other_traffic") {
             self.apply(&[("pass_other_traffic", Rule::Flag(false))], &mut cut, &new);
@@ -319,6 +320,7 @@ impl Terms<'_> {
             .into_iter()
             .all(|key| self.cut_list((key, Kind::Packets, Absent::Differs), &mut cut, &new));
         if carries {
+            drop_unused_aliases(&mut cut);
             *former = cut;
         }
         carries

@@ -3,7 +3,10 @@
 
 use super::extent::{list, selectors};
 use crate::policy::fragment::Entry;
-use evergate_model::selector::{TrafficSelector, covers};
+use evergate_model::{
+    alias::{Alias, Aliases},
+    selector::{TrafficSelector, covers},
+};
 use toml::{Table, Value};
 
 pub(super) fn is_pass(child: &Table) -> bool {
@@ -22,7 +25,33 @@ fn networks(table: &Table, key: &str) -> Vec<TrafficSelector> {
 pub(super) fn remote_networks(child: &Table) -> Vec<TrafficSelector> {
     match is_pass(child) || child.contains_key("interface") {
         true => Vec::new(),
-        false => networks(child, "remote_ts"),
+        false => aliases(child).translate_selectors(&networks(child, "remote_ts")),
+    }
+}
+
+fn alias(real: &str, alias: &Value) -> Option<Alias> {
+    Some(Alias {
+        real: *selectors(real)?.first()?.networks().first()?,
+        alias: alias.as_str()?.parse().ok()?,
+    })
+}
+
+/// The aliases of a child, without those that the validation would refuse.
+pub(super) fn aliases(child: &Table) -> Aliases {
+    let entries = child.get("alias").and_then(Value::as_table);
+    let mut all = Aliases::default();
+    for one in (entries.into_iter().flatten()).filter_map(|(real, to)| alias(real, to)) {
+        let _ = all.add(one);
+    }
+    all
+}
+
+/// Removes the aliases of networks that a child has lost, with which it would be invalid.
+pub(super) fn drop_unused_aliases(child: &mut Table) {
+    let remote = networks(child, "remote_ts");
+    if let Some(Value::Table(entries)) = child.get_mut("alias") {
+        let is_used = |one: Alias| remote.iter().any(|selector| one.concerns(selector));
+        entries.retain(|real, to| alias(real, to).is_none_or(is_used));
     }
 }
 

@@ -14,9 +14,10 @@ const NOBODY: &str = "closed.invalid";
 const OF_CONNECTION: [&str; 3] = ["local_addrs", "remote_addrs", "proposals"];
 
 /// The keys that decide which packets a child protects.
-const OF_CHILD: [&str; 5] = [
+const OF_CHILD: [&str; 6] = [
     "local_ts",
     "remote_ts",
+    "alias",
     "mode",
     "mark_out",
     "pass_other_traffic",

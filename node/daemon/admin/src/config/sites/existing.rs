@@ -1,7 +1,7 @@
 //! A site that exists: its few settings, and their change. All its other keys stay as they are.
 
 use super::{
-    entry,
+    aliases, entry,
     site::{
         Violations, blame, check_identity, check_peer, host_networks, networks, texts, weakness,
     },
@@ -15,7 +15,7 @@ use evergate_config::{
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
     identity::Identity,
-    policy::{ChildMode, Connection, Policy, StartAction, TunnelInterface},
+    policy::{ChildConfig, ChildMode, Connection, Policy, StartAction, TunnelInterface},
 };
 use evergate_model::selector::{TrafficSelector, covers};
 use evergate_proto::admin::{Site, UpdateSiteRequest};
@@ -61,7 +61,8 @@ pub(crate) fn describe(policy: &Policy, connection: &Connection) -> Option<Site>
             identity
         },
         peer,
-        remote_networks: texts(&remote),
+        remote_networks: texts(&child.aliases.translate_networks(&remote)),
+        aliases: aliases::texts(&child.aliases),
         local_networks: texts(&local),
         has_secret: policy.secrets.get(&connection.name).is_some(),
         uncarried_networks: Vec::new(),
@@ -212,17 +213,50 @@ impl Updates {
             self.connection
                 .set(&["children", child, "local_ts"], texts(&parsed));
         }
-        if differs(&new.remote_networks, &before.remote_networks) {
-            let checked = host_networks(&new.remote_networks).map(|all| texts(&all));
-            let all = self
-                .wrong
-                .check("remote_networks", checked)
-                .unwrap_or_default();
-            match interface {
-                Some(interface) => self.interface.set(&[routed(interface).0], all),
-                None => self.connection.set(&["children", child, "remote_ts"], all),
-            }
+        if differs(&new.remote_networks, &before.remote_networks)
+            || differs(&new.aliases, &before.aliases)
+        {
+            self.remote_networks(before, &connection.children[0], interface, new);
         }
+    }
+
+    fn remote_networks(
+        &mut self,
+        before: &Site,
+        child: &ChildConfig,
+        interface: Option<&TunnelInterface>,
+        new: &UpdateSiteRequest,
+    ) -> Option<()> {
+        let remote = match new.remote_networks.is_empty() {
+            true => &before.remote_networks,
+            false => &new.remote_networks,
+        };
+        let remote = self.wrong.check("remote_networks", host_networks(remote))?;
+        let wanted = match new.aliases.is_empty() {
+            true => &aliases::remaining(&child.aliases, &remote),
+            false => &new.aliases,
+        };
+        let wanted = self
+            .wrong
+            .check("aliases", aliases::parse(wanted, &remote))?;
+        if wanted != child.aliases {
+            let key = ["children", &child.name, "alias"];
+            self.connection.set(&key, aliases::table(&wanted));
+        }
+        match interface.map(|interface| routed(interface).0) {
+            Some("blackholes") if !wanted.is_empty() => {
+                return self
+                    .wrong
+                    .check("aliases", Err(aliases::NOT_WITH_BGP.into()));
+            }
+            Some(key) => self
+                .interface
+                .set(&[key], texts(&wanted.translate_networks(&remote))),
+            None => self
+                .connection
+                .set(&["children", &child.name, "remote_ts"], texts(&remote)),
+        }
+        Some(())
     }
 }
 

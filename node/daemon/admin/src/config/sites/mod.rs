@@ -1,5 +1,6 @@
 //! Sites: a connection with its pre-shared key, and for a cloud its interface, all of one name.
 
+mod aliases;
 mod existing;
 pub(super) mod site;
 #[cfg(test)]

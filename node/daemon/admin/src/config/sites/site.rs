@@ -1,6 +1,6 @@
 //! A new site: the checks of its fields, their defaults, and its entries in the policy.
 
-use super::entry;
+use super::{aliases, entry};
 use crate::peer_settings::{HYBRID_PROPOSAL, Tunnel, Vendor};
 use evergate_config::{
     PolicyTable,
@@ -11,6 +11,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,
 };
+use evergate_model::alias::Aliases;
 use evergate_proto::admin::{AddSiteRequest, AddSiteResponse};
 use evergate_provision::site_key::is_plain;
 use ipnet::{IpNet, Ipv4Net};
@@ -61,6 +62,7 @@ pub(super) struct Site {
     peer_id: String,
     local: Vec<IpNet>,
     remote: Vec<IpNet>,
+    aliases: Aliases,
 }
 
 impl Site {
@@ -93,6 +95,15 @@ impl Site {
             local_networks(policy, &request.local_networks),
         );
         let remote = wrong.check("remote_networks", host_networks(&request.remote_networks));
+        let aliases = remote
+            .as_ref()
+            .map(|all| aliases::parse(&request.aliases, all));
+        let aliases = aliases
+            .and_then(|read| wrong.check("aliases", read))
+            .unwrap_or_default();
+        if !aliases.is_empty() && request.vendor == "google" {
+            wrong.check::<()>("aliases", Err(aliases::NOT_WITH_BGP.into()));
+        }
         for (field, all) in [
             ("local_networks", &request.local_networks),
             ("remote_networks", &request.remote_networks),
@@ -114,6 +125,7 @@ impl Site {
                     peer_id: peer_id.clone(),
                     local,
                     remote,
+                    aliases,
                 })
             }
             _ => Err(wrong.0),
@@ -153,19 +165,24 @@ impl Site {
                 tunnel.routed.clone_from(&self.local);
                 self.vendor.settings(&tunnel)
             });
-        let remote_networks = texts(&self.remote);
         let response = AddSiteResponse {
             peer_settings: Some(settings.map_err(|why| vec![violation("vendor", why)])?),
-            advice: route_advice(present, &remote_networks),
+            advice: route_advice(present, &self.routed()),
             address: self.address.to_string(),
             peer_id: self.peer_id.clone(),
             local_networks: texts(&self.local),
-            remote_networks,
+            remote_networks: texts(&self.remote),
+            aliases: aliases::texts(&self.aliases),
             ike_proposal: self.proposals(present).join(", "),
             esp_proposal: ESP_PROPOSAL.into(),
             ..AddSiteResponse::default()
         };
         Ok((edited, response))
+    }
+
+    /// The remote networks as our hosts see them.
+    fn routed(&self) -> Vec<String> {
+        texts(&self.aliases.translate_networks(&self.remote))
     }
 
     /// The usual IKE proposals for the vendor, without those that the algorithm profile refuses. If
@@ -206,6 +223,9 @@ impl Site {
         if is_cloud {
             child.insert("interface".into(), self.name.clone().into());
         }
+        if !self.aliases.is_empty() {
+            child.insert("alias".into(), aliases::table(&self.aliases).into());
+        }
         // AWS ends a Child SA after an hour, and we are to rekey first.
         if self.vendor.id == "aws" {
             child.insert("rekey_time".into(), "50m".into());
@@ -235,7 +255,7 @@ impl Site {
 
     /// A cloud's interface: with static routes, or for Google, which needs BGP, with a free /30.
     fn interface(&self, present: &Policy) -> Table {
-        let remote = texts(&self.remote);
+        let remote = self.routed();
         if self.vendor.id != "google" {
             return toml! { routes = remote };
         }
@@ -255,6 +275,7 @@ pub(super) fn blame(site: &str, error: FieldError) -> FieldError {
     let field = match path[..] {
         [_, name, ..] if name != site => return error,
         [_, _] => "name",
+        [.., "children", _, "alias"] | [.., "children", _, "alias", _] => "aliases",
         [.., "secret"] => "secret",
         [.., "remote_addrs"] => "peer",
         [.., "local_addrs"] | [.., "local", "id"] => "address",

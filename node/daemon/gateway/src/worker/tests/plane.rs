@@ -71,6 +71,7 @@ impl DataPlane for Plane {
             udp_encapsulation: true,
             plain_esp: true,
             wesp: false,
+            aliases: false,
             transport_mode: true,
             iptfs: true,
             tcp: true,

@@ -2,14 +2,16 @@
 
 mod claimant;
 mod contest;
+mod proposal;
 
 use super::Fault;
 use crate::Guard;
 use claimant::Claimant;
 use contest::{Contested, contested};
 use evergate_ike::policy::{Connection, Policy};
-use evergate_model::selector::SelectorTemplate;
+use evergate_model::{alias::Alias, selector::SelectorTemplate};
 use ipnet::IpNet;
+use proposal::free_alias;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn added<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<Item = Fault> {
@@ -37,7 +39,7 @@ pub(super) fn added<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<
         }
         let new = newly_contested(before, after, suspect, rival)?;
         reported.insert((suspect.id(), rival.id()));
-        Some(fault(suspect, rival, &new))
+        Some(fault(after, suspect, rival, &new))
     })
 }
 
@@ -80,7 +82,12 @@ fn newly_contested<'a>(
     now.into_iter().find(|new| !is_old(&new.network))
 }
 
-fn fault(suspect: Claimant<'_>, rival: Claimant<'_>, contested: &Contested<'_>) -> Fault {
+fn fault(
+    policy: &Policy,
+    suspect: Claimant<'_>,
+    rival: Claimant<'_>,
+    contested: &Contested<'_>,
+) -> Fault {
     let network = contested.network;
     let claim = match rival {
         Claimant::Site(_) | Claimant::Interface(_) => {
@@ -96,8 +103,17 @@ fn fault(suspect: Claimant<'_>, rival: Claimant<'_>, contested: &Contested<'_>) 
         }
         _ => "If the overlap is intended, give the tunnel's child a priority",
     };
+    let child = match suspect {
+        Claimant::Site(site) => site.child(contested.child),
+        _ => None,
+    };
+    let alias = child.and_then(|child| free_alias(policy, child, network));
+    let proposal = alias.map_or(String::new(), |one| {
+        let Alias { real, alias } = one;
+        format!("If they are different networks, give the peer's an alias: `--alias {one}`, or alias = {{ \"{real}\" = \"{alias}\" }} in its child. ")
+    });
     let text = format!(
-        "{claim}, so packets of the {suspect} and of the {rival} cannot be told apart. {advice}"
+        "{claim}, so packets of the {suspect} and of the {rival} cannot be told apart. {proposal}{advice}"
     );
     let keys = match suspect {
         Claimant::Site(_) => &["children", contested.child, "remote_ts"][..],

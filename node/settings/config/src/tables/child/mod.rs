@@ -1,5 +1,6 @@
 //! `[connections.NAME.children.NAME]`: the Child SAs of a connection.
 
+mod alias;
 pub(super) mod iptfs;
 mod marks;
 mod mesh;
@@ -180,6 +181,10 @@ table! {
         /// prefix of the same length in `local_ts` that the peer sees in its place: `{
         /// "10.0.0.0/24" = "172.31.1.0/24" }`.
         netmap: Named<Spanned<IpNet>>,
+        /// [Aliases](../sites/nat.md#partners-with-the-same-network): networks of `remote_ts`, each
+        /// with the prefix of the same length that our hosts see in its place: `{ "10.0.0.0/24" =
+        /// "100.64.1.0/24" }`. Needs the data plane `userspace`.
+        alias: Named<Spanned<IpNet>>,
         /// Of the Child SAs with the same selectors that are up, the one with the lowest value
         /// sends. Narrower selectors still come first.
         #[default(0)]
@@ -299,6 +304,7 @@ impl Validator<'_> {
     ) -> ChildConfig {
         self.name(&name, "child");
         self.check_plane_support(&c);
+        let aliases = self.child_aliases(&mut c);
         self.check_sides_differ(&c);
         let marks = marks::of(&c);
         let nat = self.child_nat(&c);
@@ -326,6 +332,7 @@ impl Validator<'_> {
             name: name.into_inner(),
             local_ts,
             remote_ts,
+            aliases,
             pass_other_traffic,
             pass_from,
             mode,
@@ -394,7 +401,7 @@ impl Validator<'_> {
                 false => format!("local_ts (line {first}) and in remote_ts (line {second})"),
             };
             let what = format!(
-                "{net} is in {keys}, so packets for local hosts would go into the tunnel, expected different networks: renumber one site, or translate its addresses (netmap)"
+                "{net} is in {keys}, so packets for local hosts would go into the tunnel, expected different networks: renumber one site, or translate the addresses of both (netmap and alias)"
             );
             self.error(c.remote_ts.span(), what);
         }
@@ -505,6 +512,12 @@ fn unsupported(c: &ChildTable, plane: &DataplaneTable) -> Vec<(Range<usize>, Str
             "wesp is required, but Linux has no WESP, expected a data plane of kind userspace";
         found.push((c.wesp.span(), what.to_owned()));
     }
+    if let Some((real, _)) = c.alias.0.first()
+        && plane.kind != PlaneKind::Userspace
+    {
+        let what = "alias needs a data plane of kind userspace: the kernel's cannot translate";
+        found.push((real.span(), what.to_owned()));
+    }
     if let Some(set) = &c.set_mark_out
         && marks::of(c).set_mark_out.mask & plane.mark.mask != 0
     {
@@ -524,6 +537,7 @@ impl Exporter<'_> {
             name: _,
             local_ts,
             remote_ts,
+            aliases,
             pass_other_traffic: _,
             pass_from,
             mode,
@@ -563,7 +577,10 @@ impl Exporter<'_> {
                 Tracked::set(local_ts),
                 mesh::unname_hosts(remote_ts, &connection.remote_addrs),
             ),
-            _ => (Tracked::set(local_ts), remote_ts),
+            _ => (
+                Tracked::set(local_ts),
+                aliases.translate_templates(&remote_ts),
+            ),
         };
         let IptfsSettings {
             packet_size,
@@ -634,6 +651,7 @@ impl Exporter<'_> {
             interface: interface.map(unplaced),
             snat: nat::written(nat.snat),
             netmap: nat::written(nat.netmap),
+            alias: nat::written(aliases.iter().map(|one| (one.real, one.alias))),
             priority,
             per_cpu_sas,
             max_per_cpu_sas,

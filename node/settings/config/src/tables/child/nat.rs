@@ -8,7 +8,7 @@ use crate::{
 use evergate_ike::policy::ChildNat;
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
-use std::{collections::BTreeMap, net::IpAddr, ops::Range};
+use std::{net::IpAddr, ops::Range};
 use toml::Spanned;
 
 evergate_catalog::limits! {
@@ -43,7 +43,7 @@ impl Validator<'_> {
 }
 
 /// The entries of a key, for a document that is being written.
-pub(super) fn written<T>(entries: BTreeMap<IpNet, T>) -> Named<Spanned<T>> {
+pub(super) fn written<T>(entries: impl IntoIterator<Item = (IpNet, T)>) -> Named<Spanned<T>> {
     let entries = entries.into_iter();
     entries
         .map(|(real, to)| (real.to_string(), unplaced(to)))
@@ -95,9 +95,7 @@ fn mapped(c: &ChildTable, earlier: &ChildNat, real: &str, to: IpNet) -> Result<I
 
 /// The real network of an entry of either key, or what is wrong with the entry.
 fn translated(c: &ChildTable, earlier: &ChildNat, real: &str, to: IpNet) -> Result<IpNet, String> {
-    let real = (real.parse::<IpNet>())
-        .or_else(|_| real.parse::<IpAddr>().map(IpNet::from))
-        .map_err(|_| format!("{real:?} is not a network, expected one such as \"10.0.0.0/24\""))?;
+    let real = network(real)?;
     let is_of_family = |net: &IpNet| net.addr().is_ipv4() == real.addr().is_ipv4();
     let overlaps = |net: &&IpNet| net.contains(&to) || to.contains(*net);
     let local = networks(&c.local_ts.value);
@@ -115,7 +113,7 @@ fn translated(c: &ChildTable, earlier: &ChildNat, real: &str, to: IpNet) -> Resu
             )
         } else if c.interface.is_none() && real.prefix_len() > 0 && remote.contains(&real) {
             format!(
-                "{real} is also in remote_ts, and only our own addresses can be translated here, expected the peer to map its network to another prefix, and that prefix in remote_ts"
+                "{real} is also in remote_ts, so packets for local hosts would go into the tunnel, expected an alias for the peer's network"
             )
         } else if earlier.real_networks().any(|net| net == real) {
             format!("{real} is translated twice, expected one entry")
@@ -127,6 +125,13 @@ fn translated(c: &ChildTable, earlier: &ChildNat, real: &str, to: IpNet) -> Resu
             return Ok(real);
         },
     )
+}
+
+/// Reads the key of an entry: a prefix, or a single address.
+pub(super) fn network(text: &str) -> Result<IpNet, String> {
+    (text.parse::<IpNet>())
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+        .map_err(|_| format!("{text:?} is not a network, expected one such as \"10.0.0.0/24\""))
 }
 
 fn networks(side: &[SelectorTemplate]) -> Vec<IpNet> {

@@ -45,6 +45,7 @@ pub(crate) fn child_sa(spi_in: u32) -> ChildSa {
         per_cpu: None,
         offload: HwOffload::No,
         peer_is_client: false,
+        aliases: Aliases::default(),
         rights: None,
         source_hint: None,
         gate: Arc::default(),

@@ -17,7 +17,9 @@ use crate::{
     },
 };
 use evergate_esp::{
-    EspOpenError, VerifiedPacket, icmp, mss,
+    EspOpenError, VerifiedPacket,
+    alias::PeerEnd,
+    icmp, mss,
     packet::{self, InnerPacket},
     protocol, transport, tunnel,
 };
@@ -246,6 +248,7 @@ pub(super) fn tunnelled<'p>(
     seq: u64,
     traffic_class: u8,
 ) -> Result<Decrypted<'p>, DropReason> {
+    child.translate(payload, PeerEnd::Source);
     let inner = packet::parse(payload).map_err(|_| DropReason::MalformedPayload)?;
     // Any trailing bytes are traffic flow confidentiality padding (RFC 4303 §2.7).
     let payload = &mut payload[..inner.total_len];

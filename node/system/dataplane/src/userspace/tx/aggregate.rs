@@ -86,6 +86,7 @@ impl TxWorker {
             self.enqueue(child, iptfs, packet);
             return Attempt::Done;
         }
+        let for_peer = child.for_peer(packet);
         let mut sent = 0;
         loop {
             let Some(at) = self.open_payload(child, iptfs, to) else {
@@ -93,7 +94,7 @@ impl TxWorker {
             };
             let Aggregator { open, batch, .. } = &mut self.aggregator;
             let payload = &mut open[at];
-            sent += payload.encoder.push(packet, sent);
+            sent += payload.encoder.push(&for_peer, sent);
             if sent == packet.len() {
                 payload.carried = payload.carried.and(Carried::one(sent));
                 *batch = batch.and(Carried::one(sent));
@@ -136,7 +137,11 @@ impl TxWorker {
         if packet.len() > child.max_inner(&path.outer, self.path_mtu(child)) {
             // An outer packet of another size would be visible to an observer.
             self.refused(child, DropReason::TooBig, 1, packet);
-        } else if iptfs.backlog.lock().push(self.lane, packet, most) {
+        } else if iptfs
+            .backlog
+            .lock()
+            .push(self.lane, &child.for_peer(packet), most)
+        {
             self.tapped.clear(child.spi_in, true, packet, None);
         } else {
             self.refused(child, DropReason::IptfsQueueFull, 1, packet);

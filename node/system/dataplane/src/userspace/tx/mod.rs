@@ -40,7 +40,9 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_esp::{
-    SequenceNumbers, fragment, icmp, mss,
+    SequenceNumbers,
+    alias::PeerEnd,
+    fragment, icmp, mss,
     packet::{self, Fragment, InnerPacket, PacketSelectors},
     protocol,
     segment::{self, GsoKind, Segments},
@@ -452,6 +454,7 @@ impl TxWorker {
                 let put = |room: &mut [u8]| {
                     segments.write(next, room);
                     tapped.clear(spi_in, true, room, None);
+                    route.child.translate(room, PeerEnd::Destination);
                 };
                 let len = segments.len(next);
                 let lens = (len, Carried::one(len));
@@ -588,7 +591,10 @@ impl TxWorker {
             return self.no_number(child, &inner.selectors, 1, covered.packet);
         };
         self.tapped.clear(child.spi_in, true, covered.packet, None);
-        let put = |room: &mut [u8]| room.copy_from_slice(covered.bytes);
+        let put = |room: &mut [u8]| {
+            room.copy_from_slice(covered.bytes);
+            child.translate(room, PeerEnd::Destination);
+        };
         let lens = (covered.bytes.len(), Carried::one(covered.inner_len));
         self.seal(child, to, number, lens, Some(covered.next_header), put);
         Attempt::Done

@@ -12,6 +12,7 @@ use crate::{
     },
 };
 use evergate_esp::aggfrag::Encoder;
+use evergate_esp::alias::PeerEnd;
 use std::{
     collections::BTreeMap,
     mem,
@@ -105,7 +106,11 @@ impl Pacer {
         let TxWorker { shared, clock, .. } = &self.sender;
         let waiting = || {
             let packets = mem::take(&mut *iptfs.backlog.lock()).into_packets();
-            packets.map(|(lane, bytes)| HeldPacket::inner(lane, bytes))
+            packets.map(|(lane, mut bytes)| {
+                // It was queued with the peer's real address, and is routed again by its alias.
+                child.translate(&mut bytes, PeerEnd::Destination);
+                HeldPacket::inner(lane, bytes)
+            })
         };
         if let Some(hold) = holds.of_sa(child.path.load().outer.local.ip(), child.spi_in) {
             waiting().for_each(|packet| hold.push(packet));

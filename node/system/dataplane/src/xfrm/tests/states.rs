@@ -44,6 +44,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         per_cpu: None,
         offload: HwOffload::No,
         peer_is_client: false,
+        aliases: evergate_model::alias::Aliases::default(),
         rights: None,
         source_hint: None,
         gate: Arc::new(Gate::default()),

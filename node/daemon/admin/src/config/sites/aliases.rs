@@ -1,0 +1,54 @@
+//! The aliases of a site, as the API and as the policy write them.
+
+use evergate_model::alias::{Alias, Aliases};
+use ipnet::IpNet;
+use toml::Table;
+
+/// The reason why a site whose routes are learnt has no aliases.
+pub(super) const NOT_WITH_BGP: &str =
+    "a site with BGP announces its real networks, so it can have no alias";
+
+/// Reads `NETWORK=ALIAS` for some of a site's remote networks. If the site has only one, `ALIAS` is
+/// enough.
+pub(super) fn parse(texts: &[String], remote: &[IpNet]) -> Result<Aliases, String> {
+    let network = |text: &str| {
+        let parsed = text.trim().parse::<IpNet>().map(|net| net.trunc());
+        parsed.map_err(|_| format!("{text:?} is not a network, such as 100.64.1.0/24"))
+    };
+    let mut all = Aliases::default();
+    for text in texts.iter().filter(|text| !text.is_empty()) {
+        let (real, alias) = match (text.split_once('='), remote) {
+            (Some((real, alias)), _) => (network(real)?, network(alias)?),
+            (None, [only]) => (*only, network(text)?),
+            (None, _) => {
+                return Err(format!(
+                    "the site has several networks, so {text} must name its own: NETWORK={text}"
+                ));
+            }
+        };
+        if !remote.iter().any(|net| real.contains(net)) {
+            return Err(format!("{real} is none of the networks behind the peer"));
+        }
+        all.add(Alias { real, alias })
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(all)
+}
+
+/// The aliases that still apply to any of these remote networks, for [`parse`].
+pub(super) fn remaining(aliases: &Aliases, remote: &[IpNet]) -> Vec<String> {
+    let applies = |one: &Alias| remote.iter().any(|net| one.real.contains(net));
+    let kept = aliases.iter().filter(applies);
+    kept.map(|one| one.to_string()).collect()
+}
+
+/// `NETWORK=ALIAS` for each.
+pub(super) fn texts(aliases: &Aliases) -> Vec<String> {
+    aliases.iter().map(|one| one.to_string()).collect()
+}
+
+/// The value of a child's key `alias`.
+pub(super) fn table(aliases: &Aliases) -> Table {
+    let entry = |one: Alias| (one.real.to_string(), one.alias.to_string().into());
+    aliases.iter().map(entry).collect()
+}
