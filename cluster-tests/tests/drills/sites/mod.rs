@@ -1,5 +1,6 @@
 //! Site-to-site tunnels as real networks have them, and moving over from other programs.
 
+mod aliases;
 mod branch_offices;
 mod changed_policy;
 mod host_mesh;

@@ -9,8 +9,11 @@ use evergate_cluster_tests::class::{Class, Kernel, Plant, Tier, Timing};
 use evergate_cluster_tests::earlier::PREVIOUS;
 use evergate_cluster_tests::invariant::Invariant;
 
-/// The beginning of the names of the drills that need the programs of earlier releases.
-const UPGRADES: &str = "installed::upgrade::";
+/// The beginnings of the names of the drills that need the programs of earlier releases.
+const UPGRADES: [&str; 2] = [
+    "installed::upgrade::",
+    "data_plane::packet_policy::differential::the_previous_release",
+];
 
 /// The beginning of the name of the drill that runs the demo from the package.
 const INSTALLED_DEMO: &str = "installed::demo::";
@@ -79,7 +82,7 @@ pub(crate) fn drills(suite: &Suite) -> Result<Vec<Task>> {
 fn drill(suite: &Suite, name: &str, class: Class) -> Task {
     let part = match class.kernel {
         Kernel::Host if suite.is("interop") => Part::Interop,
-        Kernel::Host if name.starts_with(UPGRADES) => Part::Upgrade,
+        Kernel::Host if UPGRADES.iter().any(|start| name.starts_with(start)) => Part::Upgrade,
         Kernel::Host if name.starts_with(INSTALLED_DEMO) => Part::Install,
         Kernel::Host => Part::Drills,
         Kernel::Guest | Kernel::NewerGuest => Part::Guest,

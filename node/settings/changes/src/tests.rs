@@ -352,3 +352,20 @@ fn a_first_hook_that_cannot_run_needs_force() {
     assert!(verdict(&plain, &hooked, true).unwrap()[0].ends_with("restart it"));
     assert!(verdict(&hooked, &hooked.replace("true'", "false'"), false).is_ok());
 }
+
+#[test]
+fn the_refusal_of_an_overlap_proposes_a_free_alias_that_lifts_it() {
+    for (network, taken, free) in [
+        ("10.0.0.0/24", "100.64.1.0/25", "100.64.2.0/24"),
+        ("10.0.0.0/16", "100.65.0.9", "100.66.0.0/16"),
+        ("fd00:1::/64", "fd64:0:0:1::/64", "fd64:0:0:2::/64"),
+    ] {
+        let before = site("acme", network, "") + &site("other", taken, "");
+        let with = |more: &str| before.clone() + &site("globex", network, more);
+        let fault = added_faults(&parsed(&before), &parsed(&with(""))).remove(0);
+        let said = fault.into_field_error().message;
+        let key = format!("alias = {{ \"{network}\" = \"{free}\" }}");
+        assert!(said.contains(&key), "{said}");
+        assert!(blamed(&before, &with(&key)).is_empty());
+    }
+}

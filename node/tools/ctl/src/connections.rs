@@ -129,15 +129,30 @@ fn rows(c: &Connection) -> Vec<[String; 7]> {
     let children = c.children.iter().map(|child| {
         [
             format!("  {}", child.name),
-            state(child.state()).into(),
+            match child.settings.get("mode").map(String::as_str) {
+                Some("pass") => "passes".into(),
+                _ => state(child.state()).into(),
+            },
             child.child_sas.to_string(),
             if child.wanted { "yes" } else { "no" }.into(),
             next_try(child, now()),
             String::new(),
-            between(&child.settings, ["local_ts", "remote_ts"]),
+            between(&child.settings, ["local_ts", "remote_ts"]) + &aliases(child),
         ]
     });
     [own].into_iter().chain(children).collect()
+}
+
+/// The aliases of a child's remote networks, to be appended to its selectors.
+fn aliases(child: &ConnectionChild) -> String {
+    let settings = child.settings.iter();
+    let mut all = Vec::from_iter(settings.filter(|(key, _)| key.starts_with("alias.")));
+    all.sort();
+    let all = Vec::from_iter(all.into_iter().map(|(_, alias)| alias.as_str()));
+    match all.is_empty() {
+        true => String::new(),
+        false => format!(" (alias {})", all.join(", ")),
+    }
 }
 
 fn next_try(child: &ConnectionChild, now_ms: u64) -> String {

@@ -3,12 +3,14 @@
 //! The kernel has no SAs, so it drops what it would encrypt. It is asked twice: with the policy as
 //! it is, and with the differences that the manual lists, all of which only drop more.
 
-use super::member;
 use super::packets::{Crossing, Fate, PEERS_TUNNEL, Packet};
 use super::policies::{Policy, draw_packet};
+use super::{member, unstarted};
 use anyhow::ensure;
 use evergate_cluster_tests::Result;
+use evergate_cluster_tests::earlier::{self, PREVIOUS};
 use evergate_cluster_tests::invariant::Invariant;
+use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::raw::Random;
 use evergate_cluster_tests::sa::Endpoint;
 use std::collections::HashSet;
@@ -34,6 +36,37 @@ fn the_kernels_plane_agrees_with_the_kernel() -> Result<()> {
 #[drill(everything, long)]
 fn many_policies_agree_with_the_kernel() -> Result<()> {
     (10..50).try_for_each(|seed| compare(seed, ["", FAST_PATH][usize::from(seed % 2 == 1)]))
+}
+
+/// Release 0.2.0 routes by the remote address alone, and checks nothing that arrives in the clear.
+#[drill(everything)]
+fn the_previous_release_disagrees_with_the_kernel() -> Result<()> {
+    let mut random = Random(1);
+    let policy = Policy::draw(&mut random).only_selective();
+    let (packets, expected) = ask_the_kernel(&policy, &mut random)?;
+    let mut crossing = Crossing::new()?;
+    let _peer = decrypting_peer(&crossing)?;
+    let children = policy.toml().replace("pass_other_traffic = true", "");
+    let mut gateway = unstarted(&crossing.lab, ("gw", "192.0.2.1"), "", &children)?;
+    gateway.install(&earlier::program(PREVIOUS)?.display().to_string());
+    gateway.start_again(&[])?;
+    for child in policy.tunnels() {
+        gateway.initiate("c", &child)?;
+    }
+    let fates = crossing.fates(&packets, &[])?;
+    let outcomes = packets.iter().zip(expected.into_iter().zip(fates));
+    let found = outcomes.filter_map(|(packet, fates)| match (packet.is_inbound, fates) {
+        (true, (Fate::Dropped, Fate::Passed)) => Some("cleartext is delivered"),
+        (false, (Fate::Passed, Fate::Dropped)) if policy.has_hosts_of(packet) => {
+            Some("another service is lost")
+        }
+        (false, (Fate::Passed, Fate::Dropped)) => Some("another host loses the network"),
+        _ => None,
+    });
+    let found: HashSet<&str> = found.collect();
+    ensure!(found.len() == 3, "the only faults found are {found:?}");
+    crossing.lab.passed();
+    Ok(())
 }
 
 /// Draws packets, and returns them with their fates at a member whose tunnels are up.
@@ -83,16 +116,20 @@ fn ask_the_kernel(policy: &Policy, random: &mut Random) -> Result<(Vec<Packet>, 
     Ok((packets, fates))
 }
 
+fn decrypting_peer(crossing: &Crossing) -> Result<Member> {
+    let everything = format!(
+        "[connections.c.children.all]\nlocal_ts = ['0.0.0.0/0', '::/0']
+remote_ts = ['0.0.0.0/0', '::/0']\ninterface = '{PEERS_TUNNEL}'\n[interfaces.{PEERS_TUNNEL}]"
+    );
+    member(&crossing.lab, ("peer1", "192.0.2.2"), "", &everything)
+}
+
 fn compare(seed: u64, dataplane: &str) -> Result<()> {
     let mut random = Random(seed);
     let policy = Policy::draw(&mut random);
     let (packets, while_up) = ask_the_kernel(&policy, &mut random)?;
     let mut crossing = Crossing::new()?;
-    let everything = format!(
-        "[connections.c.children.all]\nlocal_ts = ['0.0.0.0/0', '::/0']
-remote_ts = ['0.0.0.0/0', '::/0']\ninterface = '{PEERS_TUNNEL}'\n[interfaces.{PEERS_TUNNEL}]"
-    );
-    let _peer = member(&crossing.lab, ("peer1", "192.0.2.2"), "", &everything)?;
+    let _peer = decrypting_peer(&crossing)?;
     let mut gateway = member(
         &crossing.lab,
         ("gw", "192.0.2.1"),

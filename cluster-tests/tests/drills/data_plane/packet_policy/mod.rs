@@ -11,15 +11,25 @@ use evergate_cluster_tests::lab::Lab;
 use evergate_cluster_tests::member::Member;
 
 /// Starts a member with the connection `c` to this peer. `dataplane` has keys of that table.
-fn member(lab: &Lab, (host, peer): (&str, &str), dataplane: &str, tables: &str) -> Result<Member> {
+fn member(lab: &Lab, ends: (&str, &str), dataplane: &str, tables: &str) -> Result<Member> {
+    let mut member = unstarted(lab, ends, dataplane, tables)?;
+    member.start_again(&[])?;
+    Ok(member)
+}
+
+fn unstarted(
+    lab: &Lab,
+    (host, peer): (&str, &str),
+    dataplane: &str,
+    tables: &str,
+) -> Result<Member> {
     let config = format!(
         "[member]\nname = '{host}'\nstate_dir = '{{dir}}/state'\nkey_file = '{{dir}}/key'
 admin_socket = '{{dir}}/admin.sock'\n[dataplane]\n{dataplane}
 [secrets.c]\nsecret = 'a key that is long enough for a drill'
 [connections.c]\nremote_addrs = ['{peer}']\n{tables}"
     );
-    let mut member = Member::with_config(lab, host, &config)?;
+    let member = Member::with_config(lab, host, &config)?;
     member.make_key()?;
-    member.start_again(&[])?;
     Ok(member)
 }

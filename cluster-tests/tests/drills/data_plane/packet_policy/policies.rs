@@ -3,6 +3,7 @@
 use super::packets::{GRE, ICMP, INNER, OWN, PORTS, Packet, TCP, UDP};
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::raw::Random;
+use evergate_model::selector::SelectorTemplate;
 use std::net::SocketAddr;
 
 /// For each family: local networks, remote networks, and hosts within and beside the latter.
@@ -155,6 +156,24 @@ impl Policy {
             all.map(|(family, kind)| Child::draw(random, family, kind))
                 .collect(),
         )
+    }
+
+    /// Keeps the children that mean the same as those of strongSwan's file.
+    pub(super) fn only_selective(mut self) -> Self {
+        self.0.retain(|child| child.kind == Kind::Selective);
+        self
+    }
+
+    /// Whether a child is about both addresses of a packet, whatever its protocol and ports.
+    pub(super) fn has_hosts_of(&self, packet: &Packet) -> bool {
+        let own = Vec::from_iter(OWN[0][0].parse());
+        let has = |network: &str, end: SocketAddr| {
+            let templates = network.parse::<SelectorTemplate>().into_iter();
+            let mut selectors = templates.flat_map(|template| template.resolve(&own));
+            selectors.any(|selector| selector.range().contains(&end.ip()))
+        };
+        let mut children = self.0.iter();
+        children.any(|child| has(child.local, packet.local) && has(child.remote, packet.remote))
     }
 
     /// The names of the children that have SAs.

@@ -9,9 +9,8 @@ use crate::{
 use evergate_api::walk;
 use evergate_config::review::age;
 use evergate_gateway::clock::calendar;
-use evergate_ike::policy::TunnelInterface;
 use evergate_ike::{
-    policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy},
+    policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy, TunnelInterface},
     record::Phase,
     sa::FailureReason,
 };

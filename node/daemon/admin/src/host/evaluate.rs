@@ -132,7 +132,6 @@ fn not_forwarded(host: &Host, policy: &Policy) -> Vec<String> {
     let links = host.links.iter().flat_map(|l| &l.addresses);
     let own: BTreeSet<IpAddr> = gateways.chain(links).map(IpNet::addr).collect();
     let children = policy.connections.iter().flat_map(|c| &c.children);
-    // Children without remote selectors are exceptions.
     let real = children.filter(|c| !c.is_pass());
     let nets = real.flat_map(|c| &c.local_ts).flat_map(|t| match t {
         SelectorTemplate::Fixed(ts) => ts.networks(),

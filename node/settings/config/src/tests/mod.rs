@@ -1,5 +1,6 @@
 mod access;
 mod advice;
+mod alias;
 mod credentials;
 mod eap;
 mod edit;

@@ -30,7 +30,10 @@ fn a_translation_that_cannot_work_is_refused() {
         ("snat.'fd02::/64' = 'fd31::1'", "no network of the family"),
         ("netmap.'10.2.0.0/24' = '172.31.0.0/25'", "differ in size"),
         ("netmap.'172.31.0.0/24' = '172.31.0.0/24'", "to itself"),
-        ("netmap.'10.1.0.0/24' = '172.31.0.0/24'", "the peer to map"),
+        (
+            "netmap.'10.1.0.0/24' = '172.31.0.0/24'",
+            "expected an alias",
+        ),
         (
             with("netmap.'10.2.0.0/24' = '172.31.1.0/24'").as_str(),
             "twice",

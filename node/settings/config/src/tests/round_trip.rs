@@ -283,7 +283,7 @@ fn policy_of(document: &Value) -> Option<Policy> {
 }
 
 /// Checks that a policy's document shows no secret, passes `evergate check`, and changes nothing.
-fn assert_round_trip(policy: &Policy) {
+pub(super) fn assert_round_trip(policy: &Policy) {
     for defaults in [Defaults::Omitted, Defaults::Included] {
         let text = Exporter::new(policy, defaults).document().to_string();
         assert!(!text.contains("hidden"), "{text}");

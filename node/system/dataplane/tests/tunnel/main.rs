@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests start plain tasks")]
 #![allow(clippy::unwrap_used)]
 
+mod alias;
 mod control;
 mod fast_path;
 mod gateways;

@@ -212,3 +212,54 @@ fn a_fault_that_the_door_finds_is_that_of_a_field() {
         assert_eq!(Vec::from_iter(fields), ["remote_networks"]);
     }
 }
+
+#[test]
+fn an_alias_is_added_described_kept_and_removed() {
+    for vendor in ["strongswan", "aws"] {
+        let plain = AddSiteRequest {
+            secret: "a key that is long enough".into(),
+            ..request(vendor)
+        };
+        let aliased = AddSiteRequest {
+            aliases: vec!["100.64.1.0/24".into()],
+            ..plain.clone()
+        };
+        let (edited, response) = added(&parsed(""), &aliased).unwrap();
+        assert!(response.advice.contains("100.64.1.0/24"));
+        assert!(!response.peer_settings.unwrap().text.contains("100.64."));
+        let site = described(&edited.policy);
+        assert_eq!(site.remote_networks, ["10.10.1.0/24"]);
+        assert_eq!(site.aliases, ["10.10.1.0/24=100.64.1.0/24"]);
+        let changed = |remote: &[&str], aliases: &[&str]| {
+            let change = UpdateSiteRequest {
+                remote_networks: remote.iter().map(|&text| text.into()).collect(),
+                aliases: aliases.iter().map(|&text| text.into()).collect(),
+                ..update()
+            };
+            existing::updated(&edited.policy, &change).unwrap().policy
+        };
+        let wider = changed(&["10.10.1.0/24", "10.10.9.0/24"], &[]);
+        assert_eq!(described(&wider).aliases, site.aliases);
+        assert!(
+            described(&changed(&["10.10.9.0/24"], &[]))
+                .aliases
+                .is_empty()
+        );
+        assert_eq!(
+            changed(&[], &[""]),
+            added(&parsed(""), &plain).unwrap().0.policy
+        );
+    }
+    for (vendor, alias) in [
+        ("google", "100.64.1.0/24"),
+        ("", "100.64.0.0/16"),
+        ("", "10.10.7.0/24=100.64.1.0/24"),
+        ("", "acme"),
+    ] {
+        let request = AddSiteRequest {
+            aliases: vec![alias.into()],
+            ..request(vendor)
+        };
+        assert_eq!(wrong_fields(&parsed(""), &request), ["aliases"], "{alias}");
+    }
+}
