@@ -10,11 +10,11 @@ kind: Role
 metadata:
   {{- include "evergate.metadata" (list . "") | nindent 2 }}
 rules:
-  # Membership follows the number of replicas.
+  # Membership follows the number of replicas, and a node is opened after an uninstallation.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ $full }}]
-    verbs: [get]
+    verbs: [get, list, watch]
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [{{ $full }}-membership]

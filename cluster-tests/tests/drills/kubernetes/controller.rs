@@ -402,6 +402,14 @@ fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()>
     release.stop_pods(&[arbiter, 1])?;
     release.has_members(1)?;
     tunnel.lives()?;
+
+    // The pod has no rights any more when it stops.
+    release.api.helm(&["uninstall", RELEASE, "--no-hooks"])?;
+    release.stop_pods(&[0])?;
+    ensure!(
+        !release.is_closed(0)?,
+        "an uninstallation leaves the node closed"
+    );
     release.lab.passed();
     Ok(())
 }

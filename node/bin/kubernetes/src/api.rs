@@ -25,7 +25,10 @@ use std::{
     fmt::Debug,
     net::{IpAddr, SocketAddr},
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
@@ -214,11 +217,34 @@ impl ApiServer {
 
     /// Notifies `changed` whenever an object of a kind may have changed, for ever.
     pub(crate) async fn watch<K: Namespaced>(&self, which: watcher::Config, changed: &Notify) {
+        self.follow::<K>(which, |_| changed.notify_one()).await;
+    }
+
+    /// Keeps `is_deleted` true while the members' StatefulSet is known to be deleted, for ever. The
+    /// API server checks rights only when a watch begins, so this outlasts their removal.
+    pub(crate) async fn watch_deletion(&self, is_deleted: &AtomicBool) {
+        let name = format!("metadata.name={}", self.release.name);
+        let note = |event: watcher::Event<PartialObjectMeta<StatefulSet>>| match event {
+            watcher::Event::Apply(set) | watcher::Event::InitApply(set) => {
+                is_deleted.store(set.metadata.deletion_timestamp.is_some(), Ordering::Relaxed);
+            }
+            watcher::Event::Delete(_) => is_deleted.store(true, Ordering::Relaxed),
+            watcher::Event::Init | watcher::Event::InitDone => {}
+        };
+        self.follow(watcher::Config::default().fields(&name), note)
+            .await;
+    }
+
+    async fn follow<K: Namespaced>(
+        &self,
+        which: watcher::Config,
+        mut note: impl FnMut(watcher::Event<PartialObjectMeta<K>>),
+    ) {
         let objects = self.objects::<PartialObjectMeta<K>>();
         let mut events = pin!(watcher(objects, which.timeout(WATCH_SECONDS)));
         while let Some(event) = events.next().await {
             match event {
-                Ok(_) => changed.notify_one(),
+                Ok(event) => note(event),
                 // A version too old to resume from is routine: the watcher lists again.
                 Err(watcher::Error::WatchError(status)) if status.code == 410 => {}
                 Err(error) => {

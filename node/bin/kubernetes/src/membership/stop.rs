@@ -11,7 +11,12 @@ use anyhow::{Context, ensure};
 use evergate_catalog::log;
 use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, Member, MemberStage};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
@@ -59,6 +64,8 @@ pub(crate) struct Departure {
     /// Whether peers reach the member through a Service.
     is_endpoint: bool,
     opening_permit: PathBuf,
+    /// Whether a watch has shown the StatefulSet's deletion.
+    is_uninstalled: AtomicBool,
 }
 
 impl Departure {
@@ -80,11 +87,19 @@ impl Departure {
             name: pod.name.clone(),
             is_endpoint,
             opening_permit: directory.opening_permit(),
+            is_uninstalled: AtomicBool::new(false),
         })
     }
 
     /// Answers requests one by one, until the socket fails.
     pub(crate) async fn serve(self) {
+        tokio::select! {
+            () = self.answer() => {}
+            () = self.api.watch_deletion(&self.is_uninstalled) => {}
+        }
+    }
+
+    async fn answer(&self) {
         while let Ok((mut stream, _)) = self.listener.accept().await {
             let answer = match self.depart().await {
                 Ok(()) => DONE.to_owned(),
@@ -104,6 +119,8 @@ impl Departure {
         let replicas = |set: StatefulSet| u32::try_from(set.spec?.replicas?).ok();
         match self.api.stateful_set().await.map(|set| set.map(replicas)) {
             Ok(None) => self.open_node(),
+            // Helm removes the pod's rights right after the StatefulSet, before the pod stops.
+            Err(_) if self.is_uninstalled.load(Ordering::Relaxed) => self.open_node(),
             // All members stop, so none could take the gateways.
             Ok(Some(None | Some(0))) => Ok(()),
             Ok(Some(Some(replicas))) if release.is_surplus(&self.name, replicas) => {
