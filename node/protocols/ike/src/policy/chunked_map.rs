@@ -12,9 +12,6 @@ use std::{
     sync::Arc,
 };
 
-/// Entries in a chunk. A change copies one chunk, and a pointer for each other chunk.
-const CHUNK: usize = if cfg!(test) { 4 } else { 256 };
-
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 /// A sorted map, of which a copy costs one pointer. It is encoded like a [`BTreeMap`].
@@ -57,6 +54,14 @@ impl<I: DoubleEndedIterator> DoubleEndedIterator for Counted<I> {
 impl<I: Iterator> ExactSizeIterator for Counted<I> {}
 
 impl<K, V> ChunkedMap<K, V> {
+    /// Entries in a chunk. A change copies one chunk, and a counted pointer for each other chunk.
+    /// Plain data is far cheaper to copy than such pointers.
+    const CHUNK: usize = match (cfg!(test), mem::needs_drop::<(K, V)>()) {
+        (true, _) => 4,
+        (false, true) => 256,
+        (false, false) => 1024,
+    };
+
     /// The number of entries.
     pub fn len(&self) -> usize {
         self.len
@@ -86,11 +91,26 @@ impl<K, V> ChunkedMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
+    /// Whether both maps have the same values in the same order, under whatever keys. The leading
+    /// chunks that they share are not read.
+    pub(super) fn has_values_of(&self, other: &Self) -> bool
+    where
+        V: PartialEq,
+    {
+        let pairs = self.chunks.iter().zip(other.chunks.iter());
+        let shared = pairs.take_while(|(own, its)| Arc::ptr_eq(own, its)).count();
+        let [own, its] = [self, other].map(|map| {
+            let entries = map.chunks[shared..].iter().flat_map(|chunk| chunk.iter());
+            entries.map(|(_, value)| value)
+        });
+        self.len == other.len && own.eq(its)
+    }
+
     /// A map of entries whose keys ascend strictly.
     pub(super) fn from_sorted(entries: impl IntoIterator<Item = (K, V)>) -> Self {
         let mut entries = entries.into_iter();
         let chunks = std::iter::from_fn(|| {
-            let mut chunk = Vec::from_iter(entries.by_ref().take(CHUNK));
+            let mut chunk = Vec::from_iter(entries.by_ref().take(Self::CHUNK));
             chunk.shrink_to_fit();
             (!chunk.is_empty()).then(|| Arc::new(chunk))
         });
@@ -249,13 +269,13 @@ impl<K: Clone + Ord, V: Clone> ChunkedMap<K, V> {
             entries.reserve_exact(1 + entries.len() / 8);
         }
         entries.insert(at, (key, value));
-        if entries.len() <= CHUNK {
+        if entries.len() <= Self::CHUNK {
             return (chunk, at);
         }
-        let upper = Arc::new(entries.split_off(CHUNK / 2));
+        let upper = Arc::new(entries.split_off(Self::CHUNK / 2));
         entries.shrink_to_fit();
         Arc::make_mut(&mut self.chunks).insert(chunk + 1, upper);
-        let in_upper = at.checked_sub(CHUNK / 2);
+        let in_upper = at.checked_sub(Self::CHUNK / 2);
         in_upper.map_or((chunk, at), |at| (chunk + 1, at))
     }
 

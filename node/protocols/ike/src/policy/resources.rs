@@ -477,8 +477,7 @@ impl<T: Resource> ops::IndexMut<usize> for Resources<T> {
 
 impl<T: Eq> PartialEq for Resources<T> {
     fn eq(&self, other: &Self) -> bool {
-        let mut pairs = self.entries.iter().zip(other.entries.iter());
-        self.len() == other.len() && pairs.all(|((_, own), (_, its))| own == its)
+        self.entries.has_values_of(&other.entries)
     }
 }
 
