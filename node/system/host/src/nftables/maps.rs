@@ -3,7 +3,9 @@
 
 use super::{
     Attributes, CREATE, DELETE_ELEMENT, FlowSet, NEW_ELEMENT, NEW_SET, NftFamily, NftKeyType,
-    SET_INTERVAL, SET_TIMEOUT, Transaction, counter::NEW_OBJECT, element, list_of,
+    SET_INTERVAL, SET_TIMEOUT, Transaction,
+    counter::NEW_OBJECT,
+    transaction::{element, list_of},
 };
 
 const DELETE_OBJECT: u16 = 20;
