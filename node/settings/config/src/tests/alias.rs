@@ -26,7 +26,7 @@ fn a_peer_may_have_our_network_or_an_interface() {
     for (remote, more) in [
         ("'10.0.0.0/24'", "netmap.'10.0.0.0/24' = '172.31.0.0/24'"),
         ("'0.0.0.0/0'", "interface = 'acme'"),
-        ("'10.0.0.5[tcp/22]'", "pass_other_traffic = false"),
+        ("'10.0.0.5[tcp/22]'", ""),
     ] {
         assert_round_trip(&good(&document(remote, &format!("{ACME}\n{more}"))).policy);
     }
@@ -35,6 +35,7 @@ fn a_peer_may_have_our_network_or_an_interface() {
 #[test]
 fn an_alias_that_cannot_work_is_refused() {
     let transport = format!("{ACME}\nmode = 'transport'");
+    let passing = format!("{ACME}\npass_other_traffic = true");
     let kernel = format!("{ACME}\n[dataplane]\nkind = 'xfrm'");
     for (remote, lines, part) in [
         (
@@ -53,6 +54,7 @@ fn an_alias_that_cannot_work_is_refused() {
             "in local_ts",
         ),
         ("'10.0.0.0/24'", &transport, "needs a tunnel"),
+        ("'10.0.0.0/24'", &passing, "only in its tunnel"),
         ("'10.0.0.0/24'", &kernel, "kind userspace"),
         ("'10.0.0.0/16'", ACME, "only a part of 10.0.0.0/16"),
         ("'0.0.0.0/0'", ACME, "only a part of"),

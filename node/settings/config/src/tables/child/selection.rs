@@ -43,6 +43,7 @@ impl Validator<'_> {
         let stated = c.pass_other_traffic.as_ref();
         let whole = match c.mode.value {
             Mode::Pass => Some("a pass child protects nothing"),
+            _ if !c.alias.0.is_empty() => Some("an alias exists only in its tunnel"),
             _ => takes_all(c.interface.is_some(), parent.has_pools, &remote_ts),
         };
         let mut selectors = local_ts.iter().chain(&remote_ts);
@@ -107,6 +108,7 @@ pub(super) fn stated(child: &ChildConfig, connection: &Connection) -> Option<boo
     let has_pools = !connection.pools.is_empty();
     let is_asked = child.names_a_service()
         && !child.is_pass()
+        && child.aliases.is_empty()
         && takes_all(child.interface.is_some(), has_pools, &child.remote_ts).is_none();
     (is_asked || child.pass_other_traffic).then_some(child.pass_other_traffic)
 }
