@@ -59,6 +59,11 @@ spec:
               children:
                 additionalProperties:
                   properties:
+                    alias:
+                      additionalProperties:
+                        type: string
+                      description: "Aliases: networks of `remote_ts`, each with the prefix of the same length that our hosts see in its place: `{ \"10.0.0.0/24\" = \"100.64.1.0/24\" }`. Needs the data plane `userspace`."
+                      type: object
                     closeAction:
                       description: "Action when the peer closes the Child SA or it expires. An SA terminated by an operator stays down until the next start, takeover or policy change. Default: as `start_action`."
                       enum:

@@ -157,6 +157,8 @@ fn partners_with_the_same_network_are_told_apart_through_a_kill() -> Result<()> 
     let second = trio.active(G)?;
     connections.iter().try_for_each(transfer)?;
 
+    trio.start_again(first)?;
+    trio.has_caught_up(first)?;
     // The SA was negotiated for the former network, although its alias stays.
     let renumber = "site set globex --remote-net 10.10.5.0/24 --alias 100.64.2.0/24 --force";
     trio.members[second].ctl(&Vec::from_iter(renumber.split(' ')))?;

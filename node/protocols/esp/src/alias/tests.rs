@@ -101,7 +101,8 @@ proptest! {
     #[test]
     fn errors_are_translated_with_their_quotes(
         data in prop::collection::vec(any::<u8>(), 20..99),
-        quoted in 48..150_usize,
+        // A checksum of which only one byte is quoted stays as it is.
+        quoted in (24..75_usize).prop_map(|words| 2 * words),
     ) {
         for ([ours, real, alias], router) in [(V4, "192.0.2.1"), (V6, "2001:db8::1")] {
             for upper in [TCP, UDP] {

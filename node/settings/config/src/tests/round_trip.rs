@@ -60,6 +60,7 @@ remote = {}
 children.net = { rekey_bytes = 90, rekey_packets = 90 }
 children.paced = { mode = "iptfs", iptfs_bandwidth = "1Mbit" }
 children.mapped = { local_ts = ["10.9.0.0/16"], remote_ts = ["10.6.0.0/16"] }
+children.partner = { remote_ts = ["10.5.0.0/24"] }
 children.bypass = { mode = "pass", remote_ts = ["10.7.0.0/16"] }
 
 [connections.mesh]
