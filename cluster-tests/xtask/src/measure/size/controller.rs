@@ -73,7 +73,7 @@ fn object(site: u32) -> String {
             "psk": { "name": "sites", "key": "psk" },
             "children": { "net": {
                 "localTs": ["10.10.2.0/24"],
-                "remoteTs": [format!("{}/32", sites::network_of(site))],
+                "remoteTs": [sites::prefix_of(site)],
             } },
         },
     });

@@ -1,8 +1,8 @@
 //! The cost of a change and of a handshake, and the memory for a site, on a standalone member.
 //!
-//! Each site has a connection and a pre-shared key, written out in full. The first half of the
-//! sites have fixed addresses and a /24 each, and stay down. The others are single hosts that are
-//! known by their names only, and have tunnels during the changes.
+//! Each site has a connection, a /24 and a pre-shared key, written out in full. The first half of
+//! the sites have fixed addresses, and stay down. The others are known by their names only, and have
+//! tunnels for one more host during the changes.
 
 use super::{Args, PATIENCE, settle, standalone, until_serving};
 use crate::measure::{
@@ -103,14 +103,16 @@ pub(super) fn network_of(client: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 128, 0, 1)) + client)
 }
 
-/// The remote selector of a site: the address of its client, or a network if it is `fixed`.
-fn selector_of(client: u32, is_fixed: bool) -> String {
-    if is_fixed {
-        let first = u32::from(Ipv4Addr::new(11, 0, 0, 0)) + (client << 8);
-        format!("{}/24", Ipv4Addr::from(first))
-    } else {
-        network_of(client).to_string()
-    }
+/// The /24 of a site.
+pub(super) fn prefix_of(site: u32) -> String {
+    let first = u32::from(Ipv4Addr::new(11, 0, 0, 0)) + (site << 8);
+    format!("{}/24", Ipv4Addr::from(first))
+}
+
+/// The remote selectors of a site: its network, and the address of its client unless it is fixed.
+fn selectors_of(client: u32, is_fixed: bool) -> Vec<String> {
+    let host = (!is_fixed).then(|| network_of(client).to_string());
+    [prefix_of(client)].into_iter().chain(host).collect()
 }
 
 /// The outer address of a site that has a fixed one.
@@ -122,7 +124,7 @@ pub(super) fn address_of(client: u32) -> Ipv4Addr {
 /// addresses, from which the clients do not come.
 pub(super) fn tables(size: u32, fixed: Range<u32>) -> String {
     let site = |client| {
-        let network = selector_of(client, fixed.contains(&client));
+        let networks = selectors_of(client, fixed.contains(&client));
         let address = format!("remote_addrs = ['{}']\n", address_of(client));
         let address = if fixed.contains(&client) {
             &address
@@ -132,7 +134,7 @@ pub(super) fn tables(size: u32, fixed: Range<u32>) -> String {
         format!(
             "[connections.site{client}]\n{address}local.id = 'gw.test'\n\
              remote.id = 'client-{client}.test'\nencap = true\n\
-             children.net.local_ts = ['10.10.2.0/24']\nchildren.net.remote_ts = ['{network}']\n\
+             children.net.local_ts = ['10.10.2.0/24']\nchildren.net.remote_ts = {networks:?}\n\
              [secrets.site{client}]\nids = ['gw.test', 'client-{client}.test']\nsecret = '{SECRET}'\n"
         )
     };
@@ -142,7 +144,7 @@ pub(super) fn tables(size: u32, fixed: Range<u32>) -> String {
 /// The memory of charon, as its packages ship it, with the same sites.
 fn charon(size: u32, turn: &mut Turn<'_>) -> Result<()> {
     let connection = |client| {
-        let network = selector_of(client, client < size / 2);
+        let network = selectors_of(client, client < size / 2).join(",");
         let address = format!("remote_addrs = {}\n", address_of(client));
         let address = if client < size / 2 { &address } else { "" };
         format!(
@@ -254,7 +256,7 @@ fn changes(crowd: &mut Crowd, size: u32, count: u32, turn: &mut Turn<'_>) -> Res
     turn.add(CHANGE_CPU, used)?;
     turn.add(CHANGE_BYTES, bytes)?;
     let addition = |n| {
-        let network = selector_of(size + n, true);
+        let network = prefix_of(size + n);
         format!(
             "set connection more{n} --create remote.id=more-{n}.test children.net={{}} \
              children.net.local_ts=10.10.2.0/24 children.net.remote_ts={network}"
