@@ -54,6 +54,20 @@ pub fn with_aliases(networks: &[String], aliases: &[String], separator: &str) ->
     }
 }
 
+impl admin::ConnectionChild {
+    /// The remote selectors, [with their aliases](with_aliases).
+    pub fn remote_networks(&self) -> Option<String> {
+        let entries = self.settings.iter().filter_map(|(key, alias)| {
+            let real = key.strip_prefix("alias.")?.trim_matches('"');
+            Some(format!("{real}={alias}"))
+        });
+        let mut aliases = Vec::from_iter(entries);
+        aliases.sort();
+        let networks = std::slice::from_ref(self.settings.get("remote_ts")?);
+        Some(with_aliases(networks, &aliases, ", "))
+    }
+}
+
 impl admin::TrafficState {
     /// The name of a state in lists and metrics.
     pub fn label(self) -> &'static str {

@@ -127,7 +127,8 @@ impl Monitor {
                 last.name
             ),
         };
-        let is_outside_tunnels = steps.iter().all(|step| step.name != "member");
+        let is_from_peer = ["selectors", "sa"].contains(&&steps.first()?.name[..]);
+        let is_outside_tunnels = !is_from_peer && steps.iter().all(|step| step.name != "member");
         if is_outside_tunnels && let Some(aliases) = aliases_of(&policy, packet.destination.ip()) {
             text += &format!("; a partner's host is reached by its alias: {aliases}");
         }
@@ -348,7 +349,13 @@ impl Tracer<'_> {
         )?;
         let alias = flow.remote().ip();
         let real = child.aliases.translate(alias);
-        if real != alias {
+        if child.aliases.iter().any(|one| one.real.contains(&alias)) {
+            self.step(
+                "alias",
+                false,
+                format!("the peer's {alias} is reached as {real}"),
+            )?;
+        } else if real != alias {
             self.step("alias", true, format!("{alias} is {real} at the peer"))?;
         }
         let is_here = self.member(&record)?;

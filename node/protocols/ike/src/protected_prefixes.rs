@@ -315,8 +315,19 @@ pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
     };
     let parts = links.iter().filter_map(|link| split_off(policy, *link));
     let routed = links.iter().filter_map(|link| closed_off(policy, *link));
+    let aliased = links.iter().filter_map(|link| aliased_away(policy, *link));
     let whole = links.iter().filter(is_cut_off).map(say);
-    whole.chain(parts).chain(routed).collect()
+    whole.chain(parts).chain(routed).chain(aliased).collect()
+}
+
+/// Describes the first alias that is a link's own network, which nobody lists on purpose.
+fn aliased_away(policy: &Policy, link: IpNet) -> Option<String> {
+    let has_it = |child: &ChildConfig| child.aliases.iter().any(|one| one.alias == link);
+    let mut connections = policy.connections.overlapping(link);
+    let name = &connections.find(|c| c.children.iter().any(has_it))?.name;
+    Some(format!(
+        "{link} is on a link of this host, but is an alias in connection {name:?}: hosts there on this side are cut off"
+    ))
 }
 
 /// Describes the first exclusive interface that claims addresses of a link other than its own.

@@ -8,7 +8,7 @@ use super::{
 };
 use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
 use evergate_text::show::now;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use tonic::Status;
 
 #[derive(Debug, clap::Args)]
@@ -113,9 +113,9 @@ fn traffic(c: &Connection) -> String {
 
 /// A row for the connection, and one for each child.
 fn rows(c: &Connection) -> Vec<[String; 7]> {
-    let between = |all: &HashMap<String, String>, names: [&str; 2]| {
-        let ends = names.map(|name| all.get(name).map_or("any", String::as_str));
-        ends.join(" === ")
+    let between = |ends: [Option<String>; 2]| {
+        ends.map(|end| end.unwrap_or_else(|| "any".into()))
+            .join(" === ")
     };
     let own = [
         c.name.clone(),
@@ -124,7 +124,7 @@ fn rows(c: &Connection) -> Vec<[String; 7]> {
         String::new(),
         String::new(),
         traffic(c),
-        between(&c.settings, ["local_addrs", "remote_addrs"]),
+        between(["local_addrs", "remote_addrs"].map(|key| c.settings.get(key).cloned())),
     ];
     let children = c.children.iter().map(|child| {
         [
@@ -137,22 +137,13 @@ fn rows(c: &Connection) -> Vec<[String; 7]> {
             if child.wanted { "yes" } else { "no" }.into(),
             next_try(child, now()),
             String::new(),
-            between(&child.settings, ["local_ts", "remote_ts"]) + &aliases(child),
+            between([
+                child.settings.get("local_ts").cloned(),
+                child.remote_networks(),
+            ]),
         ]
     });
     [own].into_iter().chain(children).collect()
-}
-
-/// The aliases of a child's remote networks, to be appended to its selectors.
-fn aliases(child: &ConnectionChild) -> String {
-    let settings = child.settings.iter();
-    let mut all = Vec::from_iter(settings.filter(|(key, _)| key.starts_with("alias.")));
-    all.sort();
-    let all = Vec::from_iter(all.into_iter().map(|(_, alias)| alias.as_str()));
-    match all.is_empty() {
-        true => String::new(),
-        false => format!(" (alias {})", all.join(", ")),
-    }
 }
 
 fn next_try(child: &ConnectionChild, now_ms: u64) -> String {

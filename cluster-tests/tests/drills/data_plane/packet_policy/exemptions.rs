@@ -222,15 +222,21 @@ fn a_hosts_other_traffic_has_its_own_source_and_outlasts_a_strict_filter() -> Re
 
 #[drill]
 fn no_port_forward_and_no_default_route_lets_a_peers_address_in() -> Result<()> {
+    // A selective child brings rules of its own for both families.
+    ["true", "false"].into_iter().try_for_each(port_forwards)
+}
+
+fn port_forwards(passes_other_traffic: &str) -> Result<()> {
     let mut crossing = Crossing::new()?;
     let tables = child("10.10.2.0/25", "0.0.0.0/0", "")
         + "[connections.c.children.whole]\nlocal_ts = ['10.10.2.0/25']\nremote_ts = ['10.20.0.0/16']
         [connections.c.children.some]\nlocal_ts = ['fd00:10:2::/64']\nremote_ts = ['fd00:20::/32']
-        pass_other_traffic = true";
+        pass_other_traffic = " + passes_other_traffic;
     let _gateway = member(&crossing.lab, GATEWAY, "", &tables)?;
     let lab = &crossing.lab;
     let forward = "add table inet nat; add chain inet nat pre { type nat hook prerouting priority -100; }; \
-                   add rule inet nat pre udp dport 54 dnat ip6 to [fd00:10:2::1]:53";
+                   add rule inet nat pre udp dport 54 dnat ip6 to [fd00:10:2::1]:53; \
+                   add rule inet nat pre udp dport 54 dnat ip to 10.10.2.1:53";
     lab.exec("gw", &["nft", forward])?;
     lab.ip_batch(
         "peer1",
@@ -246,9 +252,14 @@ fn no_port_forward_and_no_default_route_lets_a_peers_address_in() -> Result<()> 
     for (from, to, is_delivered) in [
         ("192.0.2.1", "10.10.2.1:53", false),
         ("10.20.0.1", "192.0.2.2:53", false),
-        ("192.0.2.1", "192.0.2.2:53", true),
+        ("192.0.2.1", "192.0.2.2:54", false),
         ("fd00:20::1", "[2001:db8::2]:54", false),
-        ("fd00:20::1", "[2001:db8::2]:53", true),
+        (
+            "fd00:20::1",
+            "[2001:db8::2]:53",
+            passes_other_traffic == "true",
+        ),
+        ("192.0.2.1", "192.0.2.2:53", true),
     ] {
         let text = format!("{from} to {to}");
         send(from, to, &text)?;

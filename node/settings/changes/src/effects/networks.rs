@@ -106,7 +106,15 @@ pub(super) fn effects(
     let connections = before.connections.difference(&after.connections);
     let children = connections.entries().flat_map(|c| &c.children);
     let selectors = children.flat_map(|child| &child.remote_ts);
-    let mut candidates = BTreeSet::from_iter(selectors.flat_map(SelectorTemplate::fixed_networks));
+    let of_sites = BTreeSet::from_iter(selectors.flat_map(SelectorTemplate::fixed_networks));
+    // A network that is narrowed or widened changes only in the rest.
+    let is_affected = |net: &&IpNet| former.extent(**net) != coming.extent(**net);
+    let affected = of_sites.iter().filter(is_affected);
+    let kept = BTreeSet::from_iter(of_sites.iter().filter(|net| !is_affected(net)).copied());
+    let mut candidates = BTreeSet::from_iter(affected.flat_map(|net| match net.prefix_len() {
+        0 => vec![*net],
+        _ => pieces(*net, &kept),
+    }));
     let pools = before.pools.iter().chain(&after.pools);
     let of_pools = BTreeSet::from_iter(pools.flat_map(Pool::networks));
     candidates.extend(of_pools.iter().flat_map(|net| pieces(*net, &of_pools)));

@@ -1,7 +1,7 @@
 //! Aliases for the networks of a peer.
 
 use super::{good, refused, round_trip::assert_round_trip};
-use evergate_ike::protected_prefixes::ProtectedPrefixes;
+use evergate_ike::protected_prefixes::{ProtectedPrefixes, cut_off};
 
 const ACME: &str = "alias.'10.0.0.0/24' = '100.64.1.0/24'";
 
@@ -68,5 +68,22 @@ fn an_alias_that_cannot_work_is_refused() {
     ] {
         let said = refused(&document(remote, lines));
         assert!(said.contains(part), "{said}");
+    }
+}
+
+#[test]
+fn a_link_that_an_alias_takes_is_named() {
+    let policy = good(&document("'10.0.0.0/24'", ACME)).policy;
+    for (link, count) in [
+        ("100.64.1.0/24", 1),
+        ("100.64.0.0/16", 1),
+        ("100.64.1.0/25", 1),
+        ("10.0.0.0/24", 0),
+    ] {
+        assert_eq!(
+            cut_off(&policy, &[link.parse().unwrap()]).len(),
+            count,
+            "{link}"
+        );
     }
 }

@@ -265,6 +265,14 @@ impl UserspaceChild {
         }
     }
 
+    /// Whether an address on our side lies in a network that has an alias. It then stands for no
+    /// host of the peer, although selectors of everything contain it.
+    #[inline]
+    pub(crate) fn is_hidden_by_alias(&self, remote: IpAddr) -> bool {
+        let aliases = self.aliases.as_deref();
+        aliases.is_some_and(|all| all.iter().any(|one| one.real.contains(&remote)))
+    }
+
     /// An outbound packet as the peer must get it. The original is kept for a retry on another SA.
     pub(crate) fn for_peer<'p>(&self, packet: &'p [u8]) -> Cow<'p, [u8]> {
         let mut packet = Cow::Borrowed(packet);

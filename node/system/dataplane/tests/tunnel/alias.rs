@@ -1,6 +1,6 @@
 //! A peer whose networks the plane knows by aliases.
 
-use crate::gateways::{Case, Pair, assert_silent, eventually, uninterrupted};
+use crate::gateways::{Case, Pair, assert_silent, eventually, protected, uninterrupted};
 use evergate_dataplane::{ChildSa, DataPlane, DropReason};
 use evergate_model::{
     IptfsSettings, Mode,
@@ -16,7 +16,7 @@ const HOSTS: [[&str; 3]; 2] = [
     ["fd01::1", "fd09::1", "fd02::1"],
 ];
 
-/// Connects the planes. `b` would send from any address.
+/// Connects the planes, with selectors of everything for the side of `b`.
 fn connect(mode: Mode) -> Pair {
     let pair = Pair::new();
     pair.b.host.address("10.9.0.1/32", "lo");
@@ -38,7 +38,14 @@ fn connect(mode: Mode) -> Pair {
         .plane
         .install(ChildSa { local_ts, ..end(2) })
         .unwrap();
-    pair.a.plane.install(ChildSa { aliases, ..end(1) }).unwrap();
+    pair.a
+        .plane
+        .install(ChildSa {
+            aliases,
+            remote_ts: everything.to_vec(),
+            ..end(1)
+        })
+        .unwrap();
     pair
 }
 
@@ -87,5 +94,22 @@ fn a_peer_cannot_send_from_its_alias() {
             });
             assert_silent(&a);
         }
+    });
+}
+
+#[test]
+fn the_real_network_is_no_way_to_the_alias() {
+    privileged(|| {
+        let pair = connect(Mode::Tunnel);
+        pair.a.plane.protect(protected(&["10.9.0.0/24"])).unwrap();
+        let (a, b) = (
+            pair.a.host.udp("10.1.0.1:0"),
+            pair.b.host.udp("0.0.0.0:7000"),
+        );
+        a.send_to(b"astray", "10.9.0.1:7000").unwrap();
+        eventually("the packet is dropped", || {
+            pair.a.stats(0x1000).drops.get(DropReason::NoChild) == 1
+        });
+        assert_silent(&b);
     });
 }

@@ -99,6 +99,7 @@ pub(super) struct Chains<'a> {
     /// In user space, a Child SA with a mark has a device whose name begins like this: first for
     /// the plane's own device, and then for each interface.
     mark_devices: Vec<String>,
+    has_default_route: bool,
 }
 
 impl<'a> Chains<'a> {
@@ -117,6 +118,7 @@ impl<'a> Chains<'a> {
             tuples,
             hash_sets: lengths.map(|length| (*length, hash_set(*length))).collect(),
             mark_devices: devices.map(|name| format!("{name:.11}m")).collect(),
+            has_default_route: layout.has_default_route(),
         }
     }
 
@@ -163,8 +165,8 @@ impl<'a> Chains<'a> {
         all.extend(self.decide("from_protected", Direction::In, &verdicts));
         let decrypted = vec![E::FromName(&self.config.tun_name), E::Accept];
         let protected = self.by_family(Direction::In, "from_protected", Vec::new());
-        if self.tuples.has(Role::Protect) {
-            // Another program's destination NAT may lead other traffic to our side.
+        if self.tuples.has(Role::Protect) || self.has_default_route {
+            // These go by the destination, which another program's NAT may move to our side.
             let rules = [vec![decrypted.clone()], protected.clone()].concat();
             let hook = Hook::filter(PREROUTING, AFTER_DESTINATION_NAT - 1);
             all.push(("translated", Some(hook), rules));

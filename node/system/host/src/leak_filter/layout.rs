@@ -21,6 +21,11 @@ pub(super) fn family_of(net: IpNet) -> usize {
     usize::from(net.addr().is_ipv6())
 }
 
+/// Whether a prefix is a default route, or one half of it.
+pub(super) fn is_default_route(net: IpNet) -> bool {
+    net.prefix_len() <= 1
+}
+
 /// The prefix of this one's family and length that stands for all of them.
 pub(super) fn length_of(net: IpNet) -> IpNet {
     let any = match net {
@@ -47,6 +52,8 @@ pub(super) struct Steps {
     pub(super) new_lengths: Vec<IpNet>,
     pub(super) added: Vec<IpNet>,
     pub(super) has_new_intervals: bool,
+    /// Whether [`Layout::has_default_route`] may have changed.
+    pub(super) concerns_default_route: bool,
     pub(super) removed: Vec<IpNet>,
 }
 
@@ -61,6 +68,12 @@ impl Layout {
             intervals: neighbours.iter().map(|net| (*net, false)).collect(),
             neighbours,
         }
+    }
+
+    /// Whether a default route is protected.
+    pub(super) fn has_default_route(&self) -> bool {
+        let mut all = self.intervals.iter();
+        all.any(|(net, is_protected)| *is_protected && is_default_route(net))
     }
 
     /// Follows a change of any prefixes.
@@ -115,6 +128,7 @@ impl Layout {
                 None => self.intervals.remove(net),
             };
             steps.has_new_intervals |= former != protection;
+            steps.concerns_default_route |= former != protection && is_default_route(net);
         }
         steps
     }

@@ -35,7 +35,7 @@ use evergate_model::{
     prefix::PrefixMap,
 };
 use ipnet::IpNet;
-use layout::{Layout, Steps, family_of, length_of};
+use layout::{Layout, Steps, family_of, is_default_route, length_of};
 use names::{
     DESTINATIONS, EXCEPTIONS, GATEWAYS, NARROW, NETS, ROUTED, TABLE_PREFIX, UNPROTECTED, hash_set,
     label,
@@ -284,7 +284,10 @@ impl LeakFilter {
         let has_other_sets = !(steps.new_lengths.is_empty()
             && of_tuples.new_sets.is_empty()
             && of_tuples.former_sets.is_empty());
-        if has_other_sets || installed.around.as_ref() != Some(&self.around) {
+        if has_other_sets
+            || steps.concerns_default_route
+            || installed.around.as_ref() != Some(&self.around)
+        {
             let settings = (&self.config, self.features);
             installed.rewrite(&mut whole, table, settings, &self.around);
         }
@@ -339,7 +342,7 @@ impl Installed {
 
     fn refill_nets(&self, transaction: &mut Transaction, table: &str) {
         let all = &self.layout.intervals;
-        let narrow = all.iter().filter(|(net, _)| net.prefix_len() > 1);
+        let narrow = all.iter().filter(|(net, _)| !is_default_route(*net));
         let narrow = PrefixMap::from_iter(narrow.map(|(net, is_protected)| (net, *is_protected)));
         for (sets, prefixes) in [(NETS, all), (NARROW, &narrow)] {
             for set in sets {

@@ -120,7 +120,13 @@ pub(super) fn of_children(connection: &Connection, key: &str) -> String {
 pub(super) fn remote_networks(connection: &Connection) -> String {
     match &connection.site {
         Some(site) => evergate_proto::with_aliases(&site.remote_networks, &site.aliases, ", "),
-        None => of_children(connection, "remote_ts"),
+        None => {
+            let each = connection
+                .children
+                .iter()
+                .filter_map(|child| child.remote_networks());
+            Vec::from_iter(each).join(", ")
+        }
     }
 }
 

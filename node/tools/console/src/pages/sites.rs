@@ -279,7 +279,7 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
     {
         Some(_) => done(
             &task.back,
-            "The site is changed. Its other end needs the same change: see the settings for it.",
+            "The site is changed. Its other end needs the same change, except that of an alias: see the settings for it.",
         ),
         None => show_existing(&visit, task, site),
     }

@@ -29,6 +29,9 @@ pub(super) fn parse(texts: &[String], remote: &[IpNet]) -> Result<Aliases, Strin
         if !remote.iter().any(|net| real.contains(net)) {
             return Err(format!("{real} is none of the networks behind the peer"));
         }
+        if all.iter().any(|earlier| earlier.real == real) {
+            return Err(format!("{real} is given twice, expected one alias"));
+        }
         all.add(Alias { real, alias })
             .map_err(|error| error.to_string())?;
     }

@@ -9,9 +9,9 @@ use crate::Guard;
 use claimant::Claimant;
 use contest::{Contested, contested};
 use evergate_ike::policy::{Connection, Policy};
-use evergate_model::{alias::Alias, selector::SelectorTemplate};
+use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
-use proposal::free_alias;
+use proposal::{overlap, proposal};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn added<'a>(before: &'a Policy, after: &'a Policy) -> impl Iterator<Item = Fault> {
@@ -107,16 +107,18 @@ fn fault(
         Claimant::Site(site) => site.child(contested.child),
         _ => None,
     };
-    let alias = child.and_then(|child| free_alias(policy, child, network));
-    let proposal = alias.map_or(String::new(), |one| {
-        let Alias { real, alias } = one;
-        format!("If they are different networks, give the peer's an alias: `--alias {one}`, or alias = {{ \"{real}\" = \"{alias}\" }} in its child. ")
-    });
+    let proposal = child.and_then(|child| proposal(policy, child, network));
+    let proposal = proposal.unwrap_or_default();
+    let mut aliases = child.into_iter().flat_map(|child| child.aliases.iter());
+    let key = match aliases.any(|one| overlap(&one.alias, &network)) {
+        true => "alias",
+        false => "remote_ts",
+    };
     let text = format!(
         "{claim}, so packets of the {suspect} and of the {rival} cannot be told apart. {proposal}{advice}"
     );
     let keys = match suspect {
-        Claimant::Site(_) => &["children", contested.child, "remote_ts"][..],
+        Claimant::Site(_) => &["children", contested.child, key][..],
         Claimant::Interface(_) => &["routes"],
         Claimant::Pool(_) => &["addrs"],
         Claimant::Gateway(_) => &["inner"],

@@ -11,8 +11,26 @@ const RANGES: [&str; 2] = ["100.64.0.0/10", "fd64::/16"];
 /// The number of prefixes that are tried: all /24 of the first range.
 const TRIES: usize = 1 << 14;
 
+/// A sentence with all aliases of a child, among them a new one for the contested network. It ends
+/// with a blank.
+pub(super) fn proposal(policy: &Policy, child: &ChildConfig, contested: IpNet) -> Option<String> {
+    let new = free_alias(policy, child, contested)?;
+    let others = child
+        .aliases
+        .iter()
+        .filter(|old| !overlap(&old.real, &new.real));
+    let all = Vec::from_iter(others.chain([new]));
+    let words = Vec::from_iter(all.iter().map(Alias::to_string)).join(",");
+    let entry = |Alias { real, alias }: &Alias| format!("\"{real}\" = \"{alias}\"");
+    let entries = Vec::from_iter(all.iter().map(entry)).join(", ");
+    Some(format!(
+        "If they are different networks, give the peer's {} the free alias {}: `--alias {words}`, or alias = {{ {entries} }} in its child. ",
+        new.real, new.alias
+    ))
+}
+
 /// An alias that nothing in the policy uses, for the network of a child that has `contested`.
-pub(super) fn free_alias(policy: &Policy, child: &ChildConfig, contested: IpNet) -> Option<Alias> {
+fn free_alias(policy: &Policy, child: &ChildConfig, contested: IpNet) -> Option<Alias> {
     let selected = child.remote_ts.iter();
     let own = Vec::from_iter(selected.flat_map(SelectorTemplate::fixed_networks));
     let seen = *own.iter().find(|net| overlap(net, &contested))?;
@@ -45,6 +63,6 @@ pub(super) fn free_alias(policy: &Policy, child: &ChildConfig, contested: IpNet)
     Some(Alias { real, alias })
 }
 
-fn overlap(one: &IpNet, other: &IpNet) -> bool {
+pub(super) fn overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }

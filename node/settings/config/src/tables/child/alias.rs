@@ -33,6 +33,16 @@ fn add(c: &ChildTable, all: &mut Aliases, real: &str, alias: IpNet) -> Result<()
     let real = network(real)?;
     all.add(Alias { real, alias })
         .map_err(|error| error.to_string())?;
+    let mut ours = c
+        .local_ts
+        .value
+        .iter()
+        .flat_map(SelectorTemplate::fixed_networks);
+    if ours.any(|net| net == alias) {
+        return Err(format!(
+            "{alias} is in local_ts, expected addresses that no host on this side has"
+        ));
+    }
     let mut is_used = false;
     for template in &c.remote_ts.value {
         let SelectorTemplate::Fixed(selector) = template else {

@@ -253,7 +253,9 @@ pub(super) fn tunnelled<'p>(
     // Any trailing bytes are traffic flow confidentiality padding (RFC 4303 §2.7).
     let payload = &mut payload[..inner.total_len];
     let is_admitted = admits(child, payload, &inner);
-    if !is_admitted && !fragments::may_follow(child, &inner) {
+    if (!is_admitted && !fragments::may_follow(child, &inner))
+        || child.is_hidden_by_alias(inner.selectors.source)
+    {
         return Err(DropReason::SelectorMismatch);
     }
     child.permit(Way::FromClient, (payload, &inner), clock.boot)?;

@@ -282,6 +282,10 @@ impl TxWorker {
             self.no_child(&inner.selectors, count);
             return None;
         };
+        if child.is_hidden_by_alias(inner.selectors.destination) {
+            self.refused(&child, DropReason::NoChild, count, bytes);
+            return None;
+        }
         let path = child.path.load();
         if self.lane.interface.is_some() && egress::is_own(&self.shared, &path, inner) {
             self.refused(&child, DropReason::Loop, count, bytes);
