@@ -1,8 +1,8 @@
 //! The cost of a change and of a handshake, and the memory for a site, on a standalone member.
 //!
 //! Each site has a connection, a /24 and a pre-shared key, written out in full. The first half of
-//! the sites have fixed addresses, and stay down. The others are known by their names only, and have
-//! tunnels for one more host during the changes.
+//! the sites have fixed addresses, and stay down. The others are known by their names only, and
+//! have tunnels for one more host during the changes.
 
 use super::{Args, PATIENCE, settle, standalone, until_serving};
 use crate::measure::{
