@@ -4,12 +4,12 @@ use crate::{
     Change, Guard, Origin, ReadState, Refused, consent, displacement, effects::Effects, guards,
     hooks, owners, warnings,
 };
-use evergate_config::changes::{self, TableChange};
+use evergate_config::changes::{self, ChangeKind, TableChange};
 use evergate_ike::{certificate::KnownCrls, policy::Policy};
 use evergate_model::UnixMillis;
 use evergate_permit::Permit;
 use evergate_proto::admin::{LostAccess, PolicyEffect};
-use evergate_state::{Command, PolicyProposal};
+use evergate_state::{Command, PolicyProposal, State};
 use std::sync::Arc;
 
 /// What a change does. Every entrance shows this.
@@ -87,7 +87,7 @@ pub fn admit(
             hooks::check_objects(&change, &after)?;
             displacement::check(state, (&change, &review), &effects.losses, crls, now)?;
         }
-        state.read(|state| changes::count_sas(&mut review.changes, &change.before, state.sas()));
+        state.read(|state| count_sas(state, &change.before, &mut review.changes));
         let objection = consent::objection(&change, &review.changes, &effects.losses);
         let objection = objection.or_else(|| consent::revival(state, &change, &review.changes));
         let objection = objection.map(|why| (Guard::Consent, why));
@@ -113,4 +113,29 @@ pub fn admit(
         confirm_within: change.confirm_within,
     };
     Ok(Admitted { proposal, review })
+}
+
+/// Counts the established IKE SAs of removed parts. `before` is the policy that still has them.
+fn count_sas(state: &State, before: &Policy, all: &mut [TableChange]) {
+    for change in all
+        .iter_mut()
+        .filter(|change| change.kind == ChangeKind::Removed)
+    {
+        let name = &change.name;
+        change.ike_sas = match &change.table[..] {
+            "connection" => state
+                .sa_counts_for(name)
+                .map_or(0, |counts| counts.sas.established),
+            "gateway" => {
+                let gateways = before
+                    .gateways
+                    .iter()
+                    .filter(|gateway| gateway.name == *name);
+                let sas = gateways.flat_map(|gateway| state.sas_of(gateway.id));
+                sas.map(|sa| u32::from(sa.phase.established().is_some()))
+                    .sum()
+            }
+            _ => 0,
+        };
+    }
 }

@@ -371,14 +371,14 @@ fn the_refusal_of_an_overlap_proposes_a_free_alias_that_lifts_it() {
 }
 
 #[test]
-fn a_proposal_keeps_the_aliases_that_a_child_has() {
+fn a_proposal_mentions_the_aliases_that_a_child_has() {
     let before = site("acme", "10.0.0.0/24", "");
     let kept = "alias.'10.1.0.0/24' = '100.64.1.0/24'";
     let after = before.clone() + &site("globex", "10.0.0.0/24', '10.1.0.0/24", kept);
     let fault = added_faults(&parsed(&before), &parsed(&after)).remove(0);
     let said = fault.into_field_error().message;
     assert!(
-        said.contains("--alias 10.1.0.0/24=100.64.1.0/24,10.0.0.0/24=100.64.2.0/24"),
+        said.contains("\"100.64.2.0/24\" }, beside its other aliases"),
         "{said}"
     );
 }

@@ -8,15 +8,8 @@ use crate::{
     stored::{StoredValues, is_reference},
     tree,
 };
-use evergate_ike::{
-    policy::Policy,
-    record::{Phase, Record},
-};
-use evergate_model::GatewayId;
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    sync::Arc,
-};
+use evergate_ike::policy::Policy;
+use std::collections::{HashMap, HashSet};
 use toml::{Table, Value};
 
 /// Maximum number of names listed per kind of change.
@@ -233,55 +226,6 @@ pub fn flatten(table: &Table) -> Vec<(String, Value)> {
     all
 }
 
-/// Counts the IKE SAs of removed parts. `before` is the policy that still has them.
-pub fn count_sas<'a>(
-    changes: &mut [TableChange],
-    before: &Policy,
-    sas: impl Iterator<Item = &'a Arc<Record>>,
-) {
-    let open = sas.filter(|r| matches!(r.phase, Phase::Established(_)));
-    count(
-        changes,
-        before,
-        open.map(|r| (r.gateway, &r.connection[..])),
-    );
-}
-
-fn count<'a>(
-    changes: &mut [TableChange],
-    before: &Policy,
-    sas: impl Iterator<Item = (GatewayId, &'a str)>,
-) {
-    let mut gateways = BTreeMap::new();
-    let mut connections = BTreeMap::new();
-    for change in changes.iter_mut().filter(|c| c.kind == ChangeKind::Removed) {
-        let id = before.gateways.iter().find(|g| g.name == change.name);
-        let id = id.map(|g| g.id);
-        match &change.table[..] {
-            "connection" => {
-                connections.insert(change.name.clone(), &mut change.ike_sas);
-            }
-            "gateway" => {
-                if let Some(id) = id {
-                    gateways.insert(id, &mut change.ike_sas);
-                }
-            }
-            _ => {}
-        }
-    }
-    if gateways.is_empty() && connections.is_empty() {
-        return;
-    }
-    for (gateway, connection) in sas {
-        if let Some(count) = gateways.get_mut(&gateway) {
-            **count += 1;
-        }
-        if let Some(count) = connections.get_mut(connection) {
-            **count += 1;
-        }
-    }
-}
-
 /// Describes the removed virtual gateways that still have IKE SAs; `None` if there are none. The
 /// SAs of a removed connection do not stand in the way, since their owners end them.
 pub fn in_use(changes: &[TableChange]) -> Option<String> {
@@ -392,17 +336,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_has_its_sas_counted() {
+    fn what_is_removed_is_described_with_its_sas() {
         let before = policy(BEFORE);
         let after = BEFORE.replace("[gateways.west]\nouter = ['192.0.2.3/24']\n", "");
         let after = policy(&after.replace("[connections.b.children.x]\n", ""));
         let mut changes = between(&before, &after);
-        let id = |name: &str| before.gateways.iter().find(|g| g.name == name).unwrap().id;
         assert_eq!(in_use(&changes), None);
-        let east = id("east");
-        let west = id("west");
-        let sas = [(east, "a"), (east, "b"), (west, "b"), (west, "a")];
-        count(&mut changes, &before, sas.into_iter());
+        for change in &mut changes {
+            change.ike_sas = 2;
+        }
         let said = in_use(&changes).unwrap();
         assert_eq!(said, "gateway \"west\" (2 IKE SAs)");
         assert!(describe(&changes).contains("connection \"b\" (2 IKE SAs)"));

@@ -285,7 +285,10 @@ pub(super) fn blame(site: &str, error: FieldError) -> FieldError {
         [.., "interface"] => "name",
         _ => return error,
     };
-    violation(field, error.message)
+    violation(
+        field,
+        error.message.trim_start_matches("alias: ").to_owned(),
+    )
 }
 
 pub(crate) fn texts(networks: &[IpNet]) -> Vec<String> {

@@ -11,21 +11,16 @@ const RANGES: [&str; 2] = ["100.64.0.0/10", "fd64::/16"];
 /// The number of prefixes that are tried: all /24 of the first range.
 const TRIES: usize = 1 << 14;
 
-/// A sentence with all aliases of a child, among them a new one for the contested network. It ends
-/// with a blank.
+/// A sentence that proposes an alias for the contested network of a child. It ends with a blank.
 pub(super) fn proposal(policy: &Policy, child: &ChildConfig, contested: IpNet) -> Option<String> {
     let new = free_alias(policy, child, contested)?;
-    let others = child
-        .aliases
-        .iter()
-        .filter(|old| !overlap(&old.real, &new.real));
-    let all = Vec::from_iter(others.chain([new]));
-    let words = Vec::from_iter(all.iter().map(Alias::to_string)).join(",");
-    let entry = |Alias { real, alias }: &Alias| format!("\"{real}\" = \"{alias}\"");
-    let entries = Vec::from_iter(all.iter().map(entry)).join(", ");
+    let Alias { real, alias } = new;
+    let beside = match child.aliases.iter().any(|old| !overlap(&old.real, &real)) {
+        true => ", beside its other aliases",
+        false => "",
+    };
     Some(format!(
-        "If they are different networks, give the peer's {} the free alias {}: `--alias {words}`, or alias = {{ {entries} }} in its child. ",
-        new.real, new.alias
+        "If they are different networks, give the site `--alias {new}`, or its child alias = {{ \"{real}\" = \"{alias}\" }}{beside}. "
     ))
 }
 
