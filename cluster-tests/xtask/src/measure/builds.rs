@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     binaries::Peers,
-    project::{absolute, need_root},
+    project::{self, absolute, need_root, script},
 };
 use anyhow::Result;
 use std::path::PathBuf;
@@ -59,6 +59,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     need_root()?;
+    project::run(&mut script("measure-tools"))?;
     let bench = args.peers.beside(&args.new)?;
     let pair = |case: &String| [format!("{OLD}{case}"), case.clone()];
     let pairs: Vec<_> = args.cases.iter().map(pair).collect();
