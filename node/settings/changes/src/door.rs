@@ -5,7 +5,7 @@ use crate::{
     hooks, owners, warnings,
 };
 use evergate_config::changes::{self, ChangeKind, TableChange};
-use evergate_ike::{certificate::KnownCrls, policy::Policy};
+use evergate_ike::{certificate::KnownCrls, policy::Policy, record::AnyPhase};
 use evergate_model::UnixMillis;
 use evergate_permit::Permit;
 use evergate_proto::admin::{LostAccess, PolicyEffect};
