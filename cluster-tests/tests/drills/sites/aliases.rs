@@ -1,7 +1,7 @@
 //! Two partners have the same network and the same hosts, and neither translates anything.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio};
+use evergate_cluster_tests::cluster::{Gateway, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::{Lab, PROTECTED, inside};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
@@ -120,9 +120,9 @@ fn add_globex(trio: &mut Trio) -> Result<StrongSwan> {
 fn partners_with_the_same_network_are_told_apart_through_a_kill() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let child = format!("[connections.{C1}.children.{C1}]\n");
-    for n in 0..MEMBERS {
-        trio.members[n].reconfigure(&child, &format!("{child}{ALIASES}"))?;
-        trio.members[n].spawn(&[])?;
+    for member in &mut trio.members {
+        member.reconfigure(&child, &format!("{child}{ALIASES}"))?;
+        member.spawn(&[])?;
     }
     trio.all_serve()?;
     trio.up(G)?;
