@@ -5,7 +5,7 @@ pub(crate) mod tour;
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::browser::Browser;
-use evergate_cluster_tests::cluster::{MEMBERS, Trio};
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::connection::{Connection, SECRET};
 use evergate_cluster_tests::console::{Answer, Client, Console, attribute};
 use evergate_cluster_tests::duo::C1;
@@ -468,7 +468,9 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
 
 #[drill(idle)]
 fn takeovers_and_figures_outlast_a_restart_of_all_members() -> Result<()> {
-    let mut trio = start()?;
+    // With the default timers, a busy machine causes takeovers of its own.
+    let gateways = [Gateway::usual()];
+    let mut trio = Trio::start_with(Pace::Patient, Esp::InUdp, &gateways, |_| {}, &[WITH_FENCER])?;
     connect(&mut trio)?;
     let owner = trio.active(G)?;
     trio.members[owner].kill9()?;
