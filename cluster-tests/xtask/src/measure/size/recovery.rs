@@ -32,7 +32,9 @@ pub(super) fn measure(args: &Args, results: &mut Results) -> Vec<Line> {
 fn round(size: u32, turn: &mut Turn<'_>) -> Result<()> {
     // The peers leave the members little CPU time for their leases.
     let mut crowd = Crowd::unstarted(Pace::Patient, 1, |peers| {
+        // The crowd's own connection must take neither the sites' peers nor their networks.
         peers.local_id = "nobody.example".into();
+        peers.local_ts = vec!["10.127.0.0/24".into()];
         peers.tables = sites::tables(size, 0..0);
     })?;
     // With a fencer, the gap after a kill does not include the lease.
