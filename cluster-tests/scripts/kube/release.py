@@ -32,6 +32,7 @@ def installed(mode, pace, **values):
     try:
         release.install()
         yield release
+        release.leave_nodes_open()
     except Failure:
         with contextlib.suppress(Failure):
             cluster.keep_logs()
@@ -50,8 +51,15 @@ def uninstall():
     kubectl("uncordon", *network.NODES)
     for node in network.NODES:
         network.plug(node, "up")
-        # Members leave the protected prefixes blocked.
+        # A member that was killed or has moved leaves the protected prefixes blocked.
+        for table in tables_of_members(node):
+            run(*network.on(node), "nft", "delete", *table.split())
         run(*network.on(node), "sh", "-c", "ip route flush table 220; ip rule del priority 220; :")
+
+
+def tables_of_members(node: str) -> list[str]:
+    tables = run(*network.on(node), "nft", "list", "tables").splitlines()
+    return [table for table in tables if " evergate" in table]
 
 
 class Release:
@@ -85,6 +93,15 @@ class Release:
     def helm(self, verb):
         values = write(RUN / "values.json", self.values)
         run(self.program, verb, NAME, CHART, "-f", EXAMPLES / self.example, "-f", values)
+
+    def leave_nodes_open(self) -> None:
+        """Uninstalls the release, after which its members must have removed their protection."""
+        nodes = [self.node(pod) for pod in self.pods()]
+        run(self.program, "uninstall", NAME)
+        until("the members have stopped", lambda: not self.pods())
+        for node in nodes:
+            left = [table for table in tables_of_members(node) if "evergate-clear-" in table]
+            ensure(not left, f"{node} is still closed: {left}")
 
     def upgrade(self, **values):
         self.values |= values
