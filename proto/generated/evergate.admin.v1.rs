@@ -3847,8 +3847,8 @@ pub struct UpdateSiteRequest {
     /// The networks behind the other gateway; without any, they stay.
     #[prost(string, repeated, tag = "4")]
     pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// All aliases, as for AddSite. Without any, those of the remaining networks stay; one empty text
-    /// removes all.
+    /// New aliases, as for AddSite. Those of the other remaining networks stay, unless one of the
+    /// texts is empty.
     #[prost(string, repeated, tag = "8")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The networks on this side; without any, they stay.

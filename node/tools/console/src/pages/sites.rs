@@ -241,18 +241,17 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
     let site = site_named(&visit, &name).await?;
     let text = |field| is_edited(&form, field).then(|| form.get(field).to_owned());
     let words = |field| text(field).map_or(Vec::new(), |_| form.words(field));
-    let removes_aliases =
-        !site.aliases.is_empty() && text("aliases").is_some() && words("aliases").is_empty();
+    // The field has all aliases, so those that it lacks must go.
+    let replaces_aliases = !site.aliases.is_empty() && text("aliases").is_some();
+    let mut aliases = words("aliases");
+    aliases.extend(replaces_aliases.then(String::new));
     let call = |options| {
         let request = UpdateSiteRequest {
             name: name.clone(),
             peer: text("peer"),
             peer_id: text("peer_id"),
             remote_networks: words("remote_networks"),
-            aliases: match removes_aliases {
-                true => vec![String::new()],
-                false => words("aliases"),
-            },
+            aliases: aliases.clone(),
             local_networks: words("local_networks"),
             secret: form.exact("secret").to_owned(),
             options: Some(options),
@@ -269,7 +268,7 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
             command = command.word(option).word(form.get(field));
         }
     }
-    if removes_aliases {
+    if replaces_aliases {
         command = command.word("--alias").word("");
     }
     let mut task = editing(&name, &form);

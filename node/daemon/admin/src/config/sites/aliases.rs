@@ -38,11 +38,26 @@ pub(super) fn parse(texts: &[String], remote: &[IpNet]) -> Result<Aliases, Strin
     Ok(all)
 }
 
-/// The aliases that still apply to any of these remote networks, for [`parse`].
-pub(super) fn remaining(aliases: &Aliases, remote: &[IpNet]) -> Vec<String> {
-    let applies = |one: &Alias| remote.iter().any(|net| one.real.contains(net));
-    let kept = aliases.iter().filter(applies);
-    kept.map(|one| one.to_string()).collect()
+/// The aliases after a change. Those of the remaining networks that the change does not name stay,
+/// since their addresses would lose their protection, unless one of the texts is empty.
+pub(super) fn updated(
+    former: &Aliases,
+    texts: &[String],
+    remote: &[IpNet],
+) -> Result<Aliases, String> {
+    let mut all = parse(texts, remote)?;
+    if texts.iter().any(String::is_empty) {
+        return Ok(all);
+    }
+    let is_unnamed = |net: &&IpNet| !all.iter().any(|new| new.real.contains(*net));
+    let unnamed = Vec::from_iter(remote.iter().filter(is_unnamed));
+    for old in former
+        .iter()
+        .filter(|old| unnamed.iter().any(|net| old.real.contains(*net)))
+    {
+        all.add(old).map_err(|error| error.to_string())?;
+    }
+    Ok(all)
 }
 
 /// `NETWORK=ALIAS` for each.

@@ -232,13 +232,8 @@ impl Updates {
             false => &new.remote_networks,
         };
         let remote = self.wrong.check("remote_networks", host_networks(remote))?;
-        let wanted = match new.aliases.is_empty() {
-            true => &aliases::remaining(&child.aliases, &remote),
-            false => &new.aliases,
-        };
-        let wanted = self
-            .wrong
-            .check("aliases", aliases::parse(wanted, &remote))?;
+        let wanted = aliases::updated(&child.aliases, &new.aliases, &remote);
+        let wanted = self.wrong.check("aliases", wanted)?;
         if wanted != child.aliases {
             let key = ["children", &child.name, "alias"];
             self.connection.set(&key, aliases::table(&wanted));

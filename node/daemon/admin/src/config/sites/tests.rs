@@ -240,6 +240,20 @@ fn an_alias_is_added_described_kept_and_removed() {
         };
         let wider = changed(&["10.10.1.0/24", "10.10.9.0/24"], &[]);
         assert_eq!(described(&wider).aliases, site.aliases);
+        let [both, further] = [
+            &["10.10.1.0/24", "10.10.9.0/24"][..],
+            &["10.10.9.0/24=100.64.9.0/24"],
+        ];
+        assert_eq!(
+            described(&changed(both, further)).aliases,
+            [&site.aliases[0], further[0]]
+        );
+        assert_eq!(
+            described(&changed(both, &["", further[0]])).aliases,
+            further
+        );
+        let moved = changed(&[], &["100.64.2.0/24"]);
+        assert_eq!(described(&moved).aliases, ["10.10.1.0/24=100.64.2.0/24"]);
         assert!(
             described(&changed(&["10.10.9.0/24"], &[]))
                 .aliases
