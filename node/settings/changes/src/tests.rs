@@ -382,3 +382,13 @@ fn a_proposal_mentions_the_aliases_that_a_child_has() {
         "{said}"
     );
 }
+
+#[test]
+fn a_route_based_site_gets_a_proposal_too() {
+    let before = site("acme", "10.0.0.0/24", "");
+    let cloud = site("cloud", "0.0.0.0/0", "interface = 'cloud'");
+    let after = format!("{before}{cloud}[interfaces.cloud]\nroutes = ['10.0.0.0/24']");
+    let fault = added_faults(&parsed(&before), &parsed(&after)).remove(0);
+    let said = fault.into_field_error().message;
+    assert!(said.contains("--alias 10.0.0.0/24=100.64.1.0/24"), "{said}");
+}

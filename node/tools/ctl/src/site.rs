@@ -119,7 +119,7 @@ pub(super) struct SetArgs {
     /// All networks behind the other gateway
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     remote_net: Vec<String>,
-    /// New aliases, as for `site add`. Those of other networks stay; "" removes them
+    /// New aliases, as for `site add`. Those of other networks stay, unless you also give ""
     #[arg(long, value_name = "ALIAS", value_delimiter = ',')]
     alias: Vec<String>,
     /// All networks on this side

@@ -131,7 +131,6 @@ fn with_networks(command: Command, form: &Fields) -> Command {
     let secret = if form.has("secret") { "FILE" } else { "" };
     command
         .option("--remote-net", &form.words("remote_networks").join(","))
-        .option("--alias", &form.words("aliases").join(","))
         .option("--local-net", &form.words("local_networks").join(","))
         .option("--secret-file", secret)
 }
@@ -159,6 +158,7 @@ async fn add(Submitted(visit, form): Submitted) -> Page {
         .word(name)
         .option("--vendor", form.get("vendor"))
         .option("--peer", form.get("peer"))
+        .option("--alias", &form.words("aliases").join(","))
         .option("--address", form.get("address"))
         .option("--peer-id", form.get("peer_id"));
     let mut task = Task::new("Add a site", SITES, &form);
@@ -271,6 +271,7 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
     if replaces_aliases {
         command = command.word("--alias").word("");
     }
+    command = command.option("--alias", &words("aliases").join(","));
     let mut task = editing(&name, &form);
     match task
         .submit(&visit, with_networks(command, &form), &FIELDS, call)

@@ -105,6 +105,11 @@ fn fault(
     };
     let child = match suspect {
         Claimant::Site(site) => site.child(contested.child),
+        // The interface of a cloud's site has the name of its connection.
+        Claimant::Interface(interface) => policy.connection(&interface.name).and_then(|site| {
+            let mut children = site.children.iter();
+            children.find(|child| child.interface.as_ref() == Some(&interface.name))
+        }),
         _ => None,
     };
     let proposal = child.and_then(|child| proposal(policy, child, network));

@@ -19,17 +19,27 @@ pub(super) fn proposal(policy: &Policy, child: &ChildConfig, contested: IpNet) -
         true => ", beside its other aliases",
         false => "",
     };
+    let route = match child.interface {
+        Some(_) => " and route the alias",
+        None => "",
+    };
     Some(format!(
-        "If they are different networks, give the site `--alias {new}`, or its child alias = {{ \"{real}\" = \"{alias}\" }}{beside}. "
+        "If they are different networks, give the site `--alias {new}`, or its child alias = {{ \"{real}\" = \"{alias}\" }}{route}{beside}. "
     ))
 }
 
 /// An alias that nothing in the policy uses, for the network of a child that has `contested`.
 fn free_alias(policy: &Policy, child: &ChildConfig, contested: IpNet) -> Option<Alias> {
     let selected = child.remote_ts.iter();
-    let own = Vec::from_iter(selected.flat_map(SelectorTemplate::fixed_networks));
+    let mut interfaces = policy.interfaces.iter();
+    let own = match interfaces.find(|one| child.interface.as_ref() == Some(&one.name)) {
+        Some(interface) => interface.routes.clone(),
+        None => selected
+            .flat_map(SelectorTemplate::fixed_networks)
+            .collect(),
+    };
     let seen = *own.iter().find(|net| overlap(net, &contested))?;
-    if child.mode == ChildMode::Transport || child.interface.is_some() {
+    if child.mode == ChildMode::Transport {
         return None;
     }
     let real = *child.aliases.translate_networks(&[seen]).first()?;
