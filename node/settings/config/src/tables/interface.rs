@@ -153,7 +153,7 @@ fn conflict(earlier: &TunnelInterface, later: &TunnelInterface) -> Option<String
     let is_shared = |net: &&IpNet| earlier.table == later.table && earlier.routes.contains(net);
     let net = later.routes.iter().find(is_shared)?;
     Some(format!(
-        "{net} is routed into {other:?} already: for a standby tunnel, put both children on one interface and give them a priority"
+        "{net} is routed into {other:?} already: if they are different networks, give one site unused addresses as an alias (`--alias`, or alias in its child); for a standby tunnel, put both children on one interface and give them a priority"
     ))
 }
 
