@@ -12,7 +12,7 @@
 #   ASCII: Ok, 1 options, lease time None
 #
 # Evergate therefore gives it only the options that it needs
-# (node/daemon/member/src/pools/relay.rs).
+# (node/daemon/aaa/src/dhcp/relay.rs).
 #
 # Needs Rust. Fails if the behaviour changes.
 set -euo pipefail

@@ -166,6 +166,14 @@ pub const BAD_CHANGES: &[BadChange] = &[
         verdict: "allows nothing",
     },
     BadChange {
+        guard: "LostGroup",
+        kind: "quotas",
+        name: "staff",
+        settings: &[("groups", "['staff']"), ("rate", "'1Mbit'")],
+        commands: &[],
+        verdict: "has no limit",
+    },
+    BadChange {
         guard: "ShadowedRule",
         kind: "access",
         name: "wiki",

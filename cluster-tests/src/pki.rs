@@ -168,6 +168,13 @@ impl Pki {
         })
     }
 
+    /// The certificate and the private key of the intermediate CA, for another program to sign with.
+    pub fn issuer(&self) -> Result<[PathBuf; 2]> {
+        let key = self.dir.path().join("between.key");
+        std::fs::write(&key, self.between_key.serialize_pem())?;
+        Ok([self.dir.path().join("between.pem"), key])
+    }
+
     /// Converts a DNS name to a subject alternative name, if it is valid.
     pub fn dns(name: &str) -> Option<SanType> {
         name.try_into().ok().map(SanType::DnsName)

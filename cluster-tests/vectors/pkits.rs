@@ -29,12 +29,9 @@ const NOW: UnixMillis = UnixMillis(1_600_000_000_000);
 
 const ANCHOR: &str = "TrustAnchorRootCertificate";
 
-/// The tests that get the other verdict, each group with the beginning of that verdict.
-const DEVIATIONS: [(&str, &[&str]); 9] = [
-    // Delta CRLs are not read, so a revocation counts from the next full CRL on.
-    ("Ok", &["InvaliddeltaCRLTest4"]),
-    // Nor does a delta CRL end a suspension.
-    ("Err(Revoked", &["ValiddeltaCRLTest5"]),
+/// The tests that get the other verdict, each group with the beginning of that verdict. All
+/// are refusals.
+const DEVIATIONS: [(&str, &[&str]); 7] = [
     // A CRL must be signed by the key that signed the certificate.
     (
         "Err(RevocationUnknown",
@@ -175,7 +172,10 @@ fn verify(policy: &Policy, crls: &[&Crl], der: &[u8], key: &[u8]) -> Result<(), 
         candidates: vec![policy.connections[0].name.clone()],
         round: 0,
     };
-    let known = RevocationData { crls, answers: &[] };
+    let known = RevocationData {
+        crls,
+        ..RevocationData::default()
+    };
     verification.run(policy, NOW, Some(known)).map(drop)
 }
 

@@ -3276,7 +3276,7 @@ impl ::prost::Name for RevokeSessionsRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeSessionsResponse {
-    /// Number of sessions and codes that were ended.
+    /// Number of sessions, codes and tokens that were ended.
     #[prost(uint32, tag = "1")]
     pub count: u32,
 }
@@ -7783,7 +7783,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListSessions"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends all sessions and sign-in codes of a person. NOT_FOUND if there are none.
+        /// Ends all sessions and sign-in codes of a person, and the tokens that the person has made.
+        /// NOT_FOUND if there are none.
         pub async fn revoke_sessions(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeSessionsRequest>,
@@ -9582,7 +9583,8 @@ pub mod admin_server {
             tonic::Response<super::ListSessionsResponse>,
             tonic::Status,
         >;
-        /// Ends all sessions and sign-in codes of a person. NOT_FOUND if there are none.
+        /// Ends all sessions and sign-in codes of a person, and the tokens that the person has made.
+        /// NOT_FOUND if there are none.
         async fn revoke_sessions(
             &self,
             request: tonic::Request<super::RevokeSessionsRequest>,

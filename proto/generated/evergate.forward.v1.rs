@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -70,6 +70,9 @@ pub mod call_request {
         AddKey(super::AddKey),
         #[prost(message, tag = "57")]
         RemoveKeys(super::RemoveKeys),
+        /// Requests a piece of a CRL that the replicated state names.
+        #[prost(message, tag = "58")]
+        CrlPiece(super::CrlPieceRequest),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -78,7 +81,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -130,7 +133,23 @@ pub mod call_reply {
         AdvanceKeyRotation(crate::admin::KeyRotation),
         #[prost(message, tag = "56")]
         KeyFile(super::KeyFileChange),
+        #[prost(message, tag = "57")]
+        CrlPiece(super::CrlPiece),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CrlPieceRequest {
+    /// SHA-256 of the CRL in DER.
+    #[prost(bytes = "vec", tag = "1")]
+    pub digest: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CrlPiece {
+    /// Empty behind the end.
+    #[prost(bytes = "vec", tag = "1")]
+    pub bytes: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]

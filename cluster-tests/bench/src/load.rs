@@ -8,6 +8,7 @@ use super::{
     report::{Tally, reason},
 };
 use anyhow::Context;
+use evergate_aaa::credentials::KeyStore;
 use evergate_ike::{
     record::{ChildRecord, CloseReason, Phase, Record},
     sa::{
@@ -16,7 +17,6 @@ use evergate_ike::{
     },
     wire::Header,
 };
-use evergate_member::credentials::KeyStore;
 use evergate_model::{Endpoints, GatewayId, SaId, UnixMillis};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::{

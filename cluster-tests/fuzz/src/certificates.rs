@@ -72,7 +72,7 @@ pub fn certificates(input: &[u8]) {
         };
         let known = RevocationData {
             crls: &crls,
-            answers: &[],
+            ..RevocationData::default()
         };
         for known in [None, Some(known)] {
             if let Ok(verified) = question.run(trust(), NOW, known) {

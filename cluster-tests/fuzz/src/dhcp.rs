@@ -1,7 +1,7 @@
 //! Fuzzes the answers of DHCP servers, which anybody on the servers' network can forge.
 
 use crate::allocations::within;
-use evergate_member::pools::DhcpAnswer;
+use evergate_aaa::dhcp::DhcpAnswer;
 use std::net::Ipv4Addr;
 
 /// The address that was asked for, and the server that has leased it.

@@ -33,7 +33,7 @@ fn known() -> &'static OcspFixture {
         let issuer = parse(include_bytes!("../trust/ocsp/issuer.der"));
         let inquiry = OcspQuery::new(&peer, &issuer, vec![]).expect("they have keys");
         let said = SIGNED.map(|bytes| {
-            let answer = inquiry.read(bytes, &NONCE, NOW);
+            let answer = inquiry.read(bytes, Some(&NONCE), NOW);
             let answer = answer.expect("it is signed, and for now");
             (answer.revoked, answer.until.0)
         });
@@ -54,12 +54,12 @@ fn known() -> &'static OcspFixture {
 /// If a response is accepted without an authorised signature.
 pub fn ocsp(input: &[u8]) {
     let known = known();
-    if let Ok(answer) = known.inquiry.read(input, &NONCE, NOW) {
+    if let Ok(answer) = known.inquiry.read(input, Some(&NONCE), NOW) {
         let said = (answer.revoked, answer.until.0);
         assert!(
             known.said.contains(&said),
             "an answer that nobody has signed"
         );
-        assert_eq!(answer.id, known.inquiry.id);
+        assert_eq!(answer.of, known.inquiry.of);
     }
 }

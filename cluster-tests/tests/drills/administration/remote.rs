@@ -139,6 +139,15 @@ fn a_revocation_at_one_member_ends_a_caller_and_her_tokens_on_all() -> Result<()
         anybody.bearing(&token, trio.lab.dir().join(name))
     };
     let second = made_by(&made_by(&alice, "first")?, "second")?;
+    alice.ctl(&["member", "add", "m8", "10.77.0.18:4510"])?;
+    second.ctl(&["member", "add", "m9", "10.77.0.19:4510"])?;
+    let invited = || -> Result<usize> {
+        Ok(trio.members[1]
+            .ctl(&["members"])?
+            .matches("invited")
+            .count())
+    };
+    until(secs(30), "two hosts are invited", || Ok(invited()? == 2))?;
     let file = trio.lab.dir().join("stream");
     let mut stream = second.start(&["events", "-f", "--after", "0", "--timeout", "5"], &file)?;
     until(secs(30), "it reads", || {
@@ -168,6 +177,9 @@ fn a_revocation_at_one_member_ends_a_caller_and_her_tokens_on_all() -> Result<()
     alice.is_told(&["whoami"], "was revoked")?;
     let tokens = trio.members[1].ctl(&["token", "list"])?;
     ensure!(tokens.matches("was revoked").count() == 2, "{tokens}");
+    until(secs(30), "her join tokens have ended", || {
+        Ok(invited()? == 0)
+    })?;
     operator.ctl(&["whoami"])?;
 
     // Neither a reload nor a restart applies the file of a member.

@@ -197,6 +197,22 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
         })?;
         ensure!(!is_accepted, "{id} is accepted");
     }
+
+    // A key that the zone replaces takes its tunnel with it.
+    let id = "rsa.signed.test";
+    peer.load(&[Connection {
+        local_id: id.to_owned(),
+        local_auth: Auth::RawKey(keys.rsa.clone()),
+        remote_auth: Auth::RawKey(own.clone()),
+        ..Connection::peer(1, V4)
+    }])?;
+    until(secs(60), id, || peer.initiate(C1, C1).map(|()| true))?;
+    let rsa = keys.other.clone();
+    publish(&lab, &mut knot, &Keys { rsa, ..keys })?;
+    until(secs(60), "the tunnel ends", || {
+        member.ctl(&["reload"])?;
+        Ok(member.log()?.contains("access-withdrawn") && peer.sas()?.is_empty())
+    })?;
     drop((peer, member, knot));
     lab.passed();
     Ok(())

@@ -3,6 +3,7 @@
 mod acme;
 pub(crate) mod certificates;
 mod company_authorities;
+mod enterprise_ca;
 mod entitlement;
 mod ipseckey;
 mod issued_certificates;

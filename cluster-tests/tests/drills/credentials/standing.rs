@@ -1,14 +1,16 @@
-//! Tunnels that are up are judged again when the policy, a user or a CRL changes.
+//! Tunnels that are up are judged again when the policy, a user or a CRL changes, and end with
+//! their credentials.
 
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{C1, Duo};
-use evergate_cluster_tests::eap::{Eap, USER};
+use evergate_cluster_tests::eap::{Eap, PASSWORD, USER};
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, secs, until};
 use rcgen::CrlDistributionPoint;
 use std::io::{Read, Write};
 use std::net::TcpListener;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Applies the member's own file, and returns what `ctl` says.
 fn apply(duo: &Duo, options: &[&str]) -> Result<String> {
@@ -66,6 +68,24 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
 }
 
 #[drill]
+fn a_new_password_ends_the_tunnels_of_the_old_one() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let duo = Duo::start(&Eap::password().setup(&pki)?)?;
+    duo.peer.initiate(C1, C1)?;
+    duo.agree(1)?;
+    duo.member
+        .reconfigure(PASSWORD, "a password that has not leaked")?;
+    let reason = "the user's password was changed";
+    let said = apply(&duo, &[])?;
+    ensure!(
+        said.contains("is being ended") && said.contains(reason),
+        "{said}"
+    );
+    is_ended(&duo, reason)?;
+    duo.finish().map(drop)
+}
+
+#[drill]
 fn a_crl_that_is_fetched_later_ends_the_tunnel() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let own = pki.issue_with(USER, Key::P256, |p| {
@@ -89,5 +109,27 @@ fn a_crl_that_is_fetched_later_ends_the_tunnel() -> Result<()> {
     pki.revoke(&[&own])?;
     duo.member.ctl(&["reload"])?;
     is_ended(&duo, "was revoked")?;
+    duo.finish().map(drop)
+}
+
+#[drill(idle)]
+fn a_tunnel_ends_with_its_certificate_also_after_a_restart() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let end = SystemTime::now() + secs(40);
+    let since_1970 = end.duration_since(UNIX_EPOCH)?;
+    let own = pki.issue_with("peer1.test", Key::P256, |p| {
+        p.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_1970;
+    })?;
+    let mut duo = super::certificates::judged(&pki, own, "ifuri", &[])?;
+    duo.peer.initiate(C1, C1)?;
+    duo.agree(1)?;
+    duo.member.kill9()?;
+    duo.member.start_again(&[])?;
+    until(secs(90), "the tunnel has ended", || {
+        Ok(duo.member.log()?.contains("has expired") && Spis::of(&duo.peer.sas()?).ike.is_empty())
+    })?;
+    // A certificate's dates are whole seconds.
+    ensure!(SystemTime::now() + secs(1) >= end, "it has ended early");
+    ensure!(duo.member.log()?.contains("to reauthenticate"));
     duo.finish().map(drop)
 }

@@ -99,6 +99,7 @@ impl Company {
             evergate ctl delete access everybody
             evergate ctl set access office --create groups=staff to=10.10.2.0/24
             evergate ctl user add carol --group staff --password-file -
+            evergate ctl set quota others --create everybody=true rate=20Mbit monthly_volume=50G
             evergate ctl set quota staff --create groups=staff rate=20Mbit monthly_volume=50G
             echo '{PASSWORD}' | evergate ctl profile --user carol --format strongswan \
                 --title {OFFICE} --password-file - --out - >carol.tar"

@@ -36,7 +36,7 @@ const TARGETS: [(&str, &[&str]); 18] = [
     ("eap", &["protocols/eap/src"]),
     ("import", &["tools/import/src"]),
     ("ipseckey", &["protocols/ike/src/ipseckey.rs"]),
-    ("dhcp", &["daemon/member/src/pools/answer.rs"]),
+    ("dhcp", &["daemon/aaa/src/dhcp/answer.rs"]),
     (
         "enrolment",
         &[

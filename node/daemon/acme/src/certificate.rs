@@ -72,11 +72,11 @@ pub(crate) fn issued(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_aaa::credentials::KeyStore;
     use evergate_ike::{
         policy::{Policy, PublicCredential},
         signature::{Hash, KeyKind, Scheme},
     };
-    use evergate_member::credentials::KeyStore;
     use rcgen::{BasicConstraints, CertificateSigningRequestParams, DnType, IsCa, Issuer};
     use std::path::Path;
 

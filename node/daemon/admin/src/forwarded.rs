@@ -10,8 +10,8 @@ use evergate_catalog::log;
 use evergate_cluster::raft::{CaptureHandler, ForwardHandler};
 use evergate_member::running::RunningMember;
 use evergate_proto::forward::{
-    CallReply, CallRequest, CountRequest, Counters, RedirectCommitted, Refusal,
-    call_reply::Result as Answer, call_request::Call,
+    CallReply, CallRequest, CountRequest, Counters, CrlPiece, CrlPieceRequest, RedirectCommitted,
+    Refusal, call_reply::Result as Answer, call_request::Call,
 };
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::Arc;
@@ -146,11 +146,19 @@ async fn answer(
             let done = keys::files::remove_here(node, &request).await;
             done.map(Answer::KeyFile)
         }
+        Some(Call::CrlPiece(request)) => crl_piece(node, &request).map(Answer::CrlPiece),
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(
             "this member does not support this call".into(),
         )),
     }
+}
+
+fn crl_piece(node: &RunningMember, request: &CrlPieceRequest) -> Result<CrlPiece, AdminError> {
+    let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
+    let bytes = node.credentials.crl_piece(&request.digest, offset);
+    let missing = || AdminError::NotFound("this member does not have that CRL".into());
+    bytes.map(|bytes| CrlPiece { bytes }).ok_or_else(missing)
 }
 
 /// Returns the local counters.

@@ -87,7 +87,8 @@ impl Reloader {
     pub(crate) async fn reload(&self, force: bool) -> Result<String, ReloadError> {
         let _turn = self.turn.lock().await;
         self.signals.credentials.notify_one();
-        self.node.credentials.refresh_revocations().await;
+        let now = self.node.clock.calendar();
+        self.node.credentials.refresh_revocations(now).await;
         let mut reloaded = Ok(());
         if let Some(tls) = &self.doctor.tls {
             reloaded = tls.reload();

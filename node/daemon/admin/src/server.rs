@@ -193,7 +193,8 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
         ),
         (
             Task::essential("alerts"),
-            events::alerts::keep(member(), Arc::clone(doctor), providers(), publisher).boxed(),
+            events::alerts::keep(Arc::clone(node), Arc::clone(doctor), providers(), publisher)
+                .boxed(),
         ),
         (
             Task::essential("webhook"),

@@ -326,7 +326,14 @@ impl Admin for AdminService {
     }
 
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberResponse> {
-        self.audited(request, members::add).await
+        let caller = Call::of(&request)?.caller;
+        let tls = self.doctor.tls.as_deref();
+        self.audited(request, |node, request| async move {
+            let added = members::add(node, request).await?;
+            access::makers::tie_join_token(node, tls, &added.token, &caller).await?;
+            Ok(added)
+        })
+        .await
     }
 
     async fn set_member_address(

@@ -4,7 +4,7 @@
 use crate::connect_by_policy;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
-use evergate_http::client;
+use evergate_http::client::{self, Stream};
 use hyper::{Request, Response, Uri};
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs::default_provider};
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -12,13 +12,52 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
+
+/// The CAs that the host trusts, in DER. This reads them from disk.
+pub fn host_anchors() -> Vec<Vec<u8>> {
+    let found = rustls_native_certs::load_native_certs().certs;
+    found.iter().map(|der| der.to_vec()).collect()
+}
+
+/// Starts TLS on connections to servers.
+#[derive(Clone)]
+pub struct Connector(TlsConnector);
+
+impl Connector {
+    /// Creates a connector that trusts these CAs in DER.
+    ///
+    /// # Errors
+    /// If no CA is usable.
+    pub fn trusting(anchors: Vec<Vec<u8>>) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(anchors.into_iter().map(CertificateDer::from));
+        ensure!(
+            !roots.is_empty(),
+            "no CA is trusted for TLS: install ca-certificates on each member, or set cacert"
+        );
+        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+
+    /// Makes the handshake with a host.
+    ///
+    /// # Errors
+    /// If it fails, as when the server's certificate is not trusted.
+    pub async fn connect(&self, host: &str, tcp: TcpStream) -> anyhow::Result<Box<dyn Stream>> {
+        let name = ServerName::try_from(host.to_owned())?;
+        Ok(Box::new(self.0.connect(name, tcp).await?))
+    }
+}
 
 /// A client with its trust anchors and its bounds.
 #[derive(Clone)]
 pub struct HttpsClient {
-    connector: TlsConnector,
+    connector: Connector,
     within: Duration,
     max_response: usize,
 }
@@ -46,21 +85,11 @@ impl HttpsClient {
         max_response: usize,
     ) -> anyhow::Result<Self> {
         let anchors = match authorities {
-            [] => rustls_native_certs::load_native_certs().certs,
-            named => named.iter().cloned().map(CertificateDer::from).collect(),
+            [] => host_anchors(),
+            named => named.to_vec(),
         };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(anchors);
-        ensure!(
-            !roots.is_empty(),
-            "no CA is trusted for TLS: install ca-certificates on each member, or set cacert"
-        );
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
         Ok(Self {
-            connector: TlsConnector::from(Arc::new(config)),
+            connector: Connector::trusting(anchors)?,
             within,
             max_response,
         })
@@ -77,10 +106,9 @@ impl HttpsClient {
 
     async fn exchange(&self, request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
         let (host, port) = host_and_port(request.uri())?;
-        let name = ServerName::try_from(host.to_owned())?;
         let tcp = connect_by_policy((host, port)).await?;
-        let tls = self.connector.connect(name, tcp).await?;
+        let tls = self.connector.connect(host, tcp).await?;
         let received = AtomicUsize::new(0);
-        Ok(client::send(Box::new(tls), request, self.max_response, &received).await?)
+        Ok(client::send(tls, request, self.max_response, &received).await?)
     }
 }

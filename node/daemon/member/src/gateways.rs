@@ -84,11 +84,7 @@ impl Gateways {
 
     /// Waits until the policy in force meets a condition.
     pub(crate) async fn until_policy(&self, is_met: impl Fn(&Policy) -> bool) {
-        let mut changes = self.changes();
-        while !is_met(&self.parts.policy.load()) {
-            // The sender lives as long as `self`.
-            let _ = changes.changed().await;
-        }
+        self.parts.until_policy(self.changes(), is_met).await;
     }
 
     /// Publishes this host's addresses.
@@ -200,7 +196,7 @@ impl Gateways {
             .protection
             .set_policy(&parts.plane, &policy, &parts.log);
         self.changes.send_replace(());
-        let connections = (former.other_tables() == policy.other_tables()).then(|| {
+        let connections = former.has_other_tables_of(&policy).then(|| {
             let changed = former.connections.difference(&policy.connections);
             Arc::new(changed.entries().map(|c| c.name.clone()).collect())
         });

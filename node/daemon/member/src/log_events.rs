@@ -245,37 +245,6 @@ evergate_catalog::events! {
     /// unchanged.
     /// Remedy: Restore the file from another member, and send SIGHUP.
     WARN ClusterKeysRefused = "cluster-keys-refused",
-    /// One of our private keys cannot be used. The line says which and why.
-    /// Remedy: Replace the key, or allow a signature scheme that fits it.
-    ERROR SigningFailed = "signing-failed",
-    /// A new or updated CRL was loaded.
-    INFO CrlLoaded = "crl-loaded",
-    /// A CRL could not be fetched, for the reason given. Any cached copy remains in use.
-    /// Remedy: Check that this member can reach `uri`. The key `revocation` decides whether peers
-    /// are admitted meanwhile.
-    WARN CrlFailed = "crl-failed",
-    /// A CRL with the name of a peer's issuer has expired, is signed by another key, or covers
-    /// other certificates, and there is no usable CRL. Remedy: Have the CA publish a current CRL.
-    WARN CrlUnusable = "crl-unusable",
-    /// An OCSP responder returned the status of a certificate.
-    DEBUG OcspAnswered = "ocsp-answered",
-    /// An OCSP query failed, or its response is invalid. The next responder is tried, and then
-    /// CRLs.
-    /// Remedy: Check that this member can reach `uri`. The key `revocation` decides whether peers
-    /// are admitted meanwhile.
-    WARN OcspFailed = "ocsp-failed",
-    /// A RADIUS Disconnect or CoA request was carried out.
-    INFO DaeAck = "dae-ack",
-    /// A RADIUS Disconnect or CoA request was refused.
-    INFO DaeNak = "dae-nak",
-    /// A RADIUS Disconnect or CoA request was not authentic or not current, and got no answer.
-    /// Rate-limited.
-    /// Remedy: Compare the shared secret and the clock with those of the sender.
-    WARN DaeIgnored = "dae-ignored",
-    /// The port for RADIUS Disconnect and CoA requests cannot be opened. The member retries every
-    /// second.
-    /// Remedy: Stop the program that uses the port, or choose another port.
-    ERROR DaeListenFailed = "dae-listen-failed",
     /// The member has given up its [privileges](service.md#privileges). The fields say
     /// which capabilities it keeps, whether Landlock and seccomp are in force, and how hooks are
     /// run.

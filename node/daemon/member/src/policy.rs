@@ -16,7 +16,12 @@ pub async fn admit(node: &RunningMember, mut change: Change) -> Result<Admitted,
     change.hook_refusal.clone_from(&node.hooks.refusal);
     let fetched = node.credentials.fetched_crls().borrow().clone();
     let held = node.credentials.held_crls(&change.merged()).await;
-    changes::admit(&node.replica, change, KnownCrls { held, fetched }).await
+    let known = KnownCrls {
+        held,
+        fetched,
+        statuses: node.replica.read(|state| state.statuses().clone()),
+    };
+    changes::admit(&node.replica, change, known).await
 }
 
 /// Commits a change, updates workers, routes and timers, and returns the new version.

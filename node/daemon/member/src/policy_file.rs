@@ -70,7 +70,9 @@ pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
         let differs = |now: SeenFile| now.digest != seen.digest || now.tables != seen.tables;
         // The digest in a note without stamps may differ even for the same file. To apply the file
         // for that reason would undo what the API has changed since.
-        seen.stamps.is_some() && SeenFile::of(config).is_ok_and(differs)
+        // And a new release may read an untouched file differently, as when a default changes.
+        let is_touched = |stamps: &FileStamps| !stamps.are_same(&config.stamps);
+        seen.stamps.as_ref().is_some_and(is_touched) && SeenFile::of(config).is_ok_and(differs)
     })
 }
 
@@ -108,7 +110,7 @@ fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy 
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
     let cleared = former.merge(&config.policy, present);
     let mut policy = config.present_tables.merge(&config.policy, &cleared);
-    config.keep_exclusive(&mut policy, present);
+    config.keep_unstated(&mut policy, present);
     policy
 }
 

@@ -1,6 +1,7 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{health::Health, marked, pools::DhcpRelay, relay::Relays, streamed::RecentEdges};
+use crate::{health::Health, marked, relay::Relays, streamed::RecentEdges};
+use evergate_aaa::dhcp::DhcpRelay;
 use evergate_cluster::{ProposeError, Replica, raft::Cluster};
 use evergate_gateway::{
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},

@@ -1,9 +1,10 @@
 //! A running member: its components and its shutdown.
 
 use crate::{
-    cluster::MemberContext, credentials::MemberAuthenticator, hooks::MemberHooks,
-    key_file::KeyFile, radius::Radius, resolver::ResolverStatus, streamed::Streams,
+    cluster::MemberContext, hooks::MemberHooks, key_file::KeyFile, resolver::ResolverStatus,
+    streamed::Streams,
 };
+use evergate_aaa::{credentials::MemberAuthenticator, radius::Radius};
 use evergate_catalog::log;
 use evergate_host::remove_lasting_tables;
 use evergate_people::enforcement::Enforcement;

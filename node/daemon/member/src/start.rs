@@ -7,7 +7,7 @@ use crate::{
     balance::{self, ClusterDestinations},
     capabilities,
     cluster::{self, Coordinator, Realtime},
-    credentials::MemberAuthenticator,
+    connections::MemberConnections,
     decorator::PartDecorator,
     dispatch::{Dispatcher, ForeignMessages},
     failure,
@@ -23,7 +23,6 @@ use crate::{
     network, own_addresses, policy_file, pools,
     privileges::Privileges,
     process::{MemberLog, MemberProcess},
-    radius::Radius,
     reach,
     registration::{describe, put_in_place, register, take_all},
     relay::Relays,
@@ -34,6 +33,7 @@ use crate::{
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use evergate_aaa::{credentials::MemberAuthenticator, radius::Radius};
 use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::JoinError};
 use evergate_config::{Config, MemberTable};
@@ -59,6 +59,9 @@ use evergate_tasks::Task;
 use std::{sync::Arc, thread};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// The directory in `state_dir` with the copies of the CRLs that the cluster has in force.
+const CRLS: &str = "crls";
 
 const NO_THREADS: &str = "cannot start the threads for new peers";
 
@@ -130,8 +133,11 @@ pub async fn start(
         let reports = own_addresses::report(Arc::clone(&running.gateways), me, ports);
         Task::essential("own-addresses").spawn_until(tasks, stop, reports);
     }
-    let radius = Arc::clone(&running.radius).run(Arc::clone(&running.gateways));
+    let radius = Arc::clone(&running.radius).run(Arc::clone(parts), running.gateways.changes());
     Task::essential("radius").spawn_until(tasks, stop, radius);
+    let applied = running.replica.follow(Topic::Cluster);
+    let copies = Arc::clone(&running.credentials).keep_crls(member.state_dir.join(CRLS), applied);
+    Task::essential("crl-copies").spawn_until(tasks, stop, copies);
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
         running.replica.clone(),
@@ -249,7 +255,10 @@ impl MemberParts {
             health: health.clone(),
         });
         let radius = Arc::new(Radius::new(coordinator.me.clone()));
-        let credentials = MemberAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
+        let connections = Arc::new(MemberConnections(coordinator.cluster.clone()));
+        let crl_bytes = config.limits.crl_bytes;
+        let credentials =
+            MemberAuthenticator::new(log.clone(), connections, crl_bytes, Arc::clone(&radius));
         let relays = Arc::new(Relays::new(Arc::clone(plane)));
         let edges = machine.recent_edges(&log)?.map(Arc::new);
         Ok(Self {

@@ -71,6 +71,10 @@ alert_kinds! {
     /// A member reaches no majority, so no tunnel can be set up, rekeyed or taken over there.
     NoMajority = "no-majority", outage: false, after: 0,
         "Start the members that are down, or repair the network between members.";
+    /// A server of CRLs or OCSP gives nothing current. The last status of each certificate
+    /// [counts for a day](configuration.md#revocations) after its end, and then logins fail.
+    RevocationUnavailable = "revocation-unavailable", outage: false, after: 0,
+        "Repair the server that the alert names, or the member's path to it.";
     /// A bug has cost a request, a packet or an SA in the last hour. The process has gone on.
     Panic = "panic", outage: false, after: 0,
         "Report the bug, with the member's log.";

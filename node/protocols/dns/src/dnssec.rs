@@ -149,8 +149,9 @@ fn proven(
             used.push(record);
         }
     }
+    // Only the resolver validates a denial. Anybody on the path can send other names' records.
     if rdata.is_empty() {
-        return Err(DnssecError::NoRecords);
+        return Err(unavailable("the answer is about other names"));
     }
     match used.iter().map(|r| r.proof).find(|p| *p != Proof::Secure) {
         Some(Proof::Insecure) => Err(DnssecError::Insecure),
@@ -195,21 +196,21 @@ mod tests {
 
     #[test]
     fn only_secure_records_of_the_name_or_its_secure_aliases_count() {
-        use DnssecError::NoRecords;
         use Proof::{Indeterminate, Insecure, Secure};
         let ask = |answers: &[Record]| {
             let found = proven(&name("a.test."), KIND, answers);
             found.map(|found| (found.rdata.concat(), found.ttl.as_secs()))
         };
+        let unproven = || Err(unavailable("the answer is about other names"));
         let own = key("A.test.", 1, Secure);
         let other = key("b.test.", 2, Secure);
         assert_eq!(ask(&[other.clone(), own.clone()]), Ok((vec![1], 60)));
-        assert_eq!(ask(std::slice::from_ref(&other)), Err(NoRecords));
+        assert_eq!(ask(std::slice::from_ref(&other)), unproven());
         let to_other = |proof| [other.clone(), alias("a.test.", "b.test.", proof)];
         assert_eq!(ask(&to_other(Secure)), Ok((vec![2], 30)));
         assert_eq!(ask(&to_other(Insecure)), Err(DnssecError::Insecure));
         let unchecked = key("a.test.", 3, Indeterminate);
         assert_eq!(ask(&[own, unchecked]), Err(DnssecError::Bogus));
-        assert_eq!(ask(&[alias("a.test.", "a.test.", Secure)]), Err(NoRecords));
+        assert_eq!(ask(&[alias("a.test.", "a.test.", Secure)]), unproven());
     }
 }

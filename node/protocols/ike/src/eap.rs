@@ -118,7 +118,9 @@ impl LoginFailure {
             self,
             Self::Throttled
                 | Self::NoServer
-                | Self::Certificate(CertificateError::RevocationUnknown)
+                | Self::Certificate(
+                    CertificateError::RevocationUnknown | CertificateError::StatusOutOfReach
+                )
         )
     }
 }

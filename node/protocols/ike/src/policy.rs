@@ -162,6 +162,19 @@ impl Policy {
         }
     }
 
+    /// Whether two policies have the same [other tables](Self::other_tables), apart from the CRLs
+    /// of their authorities. A CRL concerns only the SAs that it lists.
+    pub fn has_other_tables_of(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|policy| {
+            let mut tables = policy.other_tables();
+            for authority in &mut tables.authorities {
+                authority.crl = None;
+            }
+            tables
+        });
+        own == others
+    }
+
     /// The names of the users whose entries differ in a later policy. `None` if the bars or rights
     /// of others may differ too: the order of connections and those for logins decide which users
     /// are suspended, and the [other tables](Self::other_tables) what they reach.
@@ -169,7 +182,7 @@ impl Policy {
         let connections = self.connections.difference(&later.connections);
         if connections.is_reordered
             || connections.entries().any(|c| c.remote_eap().is_some())
-            || self.other_tables() != later.other_tables()
+            || !self.has_other_tables_of(later)
         {
             return None;
         }

@@ -4,6 +4,7 @@
 //! once committed. State that a successor does not need (retransmission counts, when the peer was
 //! last heard, the number of sealed messages) lives in the SA's runtime state instead.
 
+mod basis;
 mod child;
 mod datagrams;
 mod deadline;
@@ -26,6 +27,7 @@ mod setup;
 mod window;
 
 pub use crate::fingerprint::Fingerprint;
+pub use basis::Basis;
 pub use child::{ChildRecord, ChildState, GIVES_WAY, ReplayEdge};
 pub use datagrams::Datagrams;
 pub(crate) use deadline::REPLACED_LINGER;

@@ -157,6 +157,7 @@ pub fn established(children: Vec<ChildRecord>) -> Established {
         },
         local_id: identity("us.example"),
         remote_id: identity("peer.example"),
+        basis: None,
         initial_contact: false,
         authenticated: UnixMillis(0),
         full_transcript: false,

@@ -37,6 +37,7 @@ pub(crate) fn may_wait(command: &Command) -> bool {
         | Command::UpdateSessions { .. }
         | Command::AttemptLogin { .. }
         | Command::RefundLogin { .. }
+        | Command::NoteStatuses(_)
         | Command::AcceptLogin(_) => true,
         _ => false,
     }

@@ -89,6 +89,7 @@ impl State {
                 revoked.insert(*tag);
             }
         }
+        self.end_orphans(None);
         Outcome::Applied
     }
 
@@ -121,14 +122,22 @@ impl State {
 
     /// Removes a token, and all tokens and sessions created with it, directly or indirectly.
     pub(crate) fn revoke_api_token(&mut self, name: &str) -> Result<Outcome, Refusal> {
-        let tokens = &mut self.body.api_tokens;
         let unknown = || Refusal::UnknownApiToken(name.to_owned());
-        let mut revoked = vec![tokens.remove(name).ok_or_else(unknown)?.digest];
+        let digest = self.body.api_tokens.get(name).ok_or_else(unknown)?.digest;
+        self.remove_api_tokens(digest);
+        self.end_orphans(None);
+        Ok(Outcome::Applied)
+    }
+
+    /// Removes the API token with this digest, if there is one, with its descendants and sessions.
+    pub(crate) fn remove_api_tokens(&mut self, first: [u8; 32]) {
+        let tokens = &mut self.body.api_tokens;
+        tokens.retain(|_, token| token.digest != first);
+        let mut revoked = vec![first];
         while let Some(parent) = revoked.pop() {
             self.body.console.end_with_token(parent);
             let made = tokens.extract_if(.., |_, token| token.parent == Some(parent));
             revoked.extend(made.map(|(_, token)| token.digest));
         }
-        Ok(Outcome::Applied)
     }
 }

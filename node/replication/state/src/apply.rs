@@ -3,6 +3,7 @@
 use crate::{
     command::{Command, Counters, Entry, Outcome, Refusal},
     endings::SaKey,
+    format_version::FormatVersion,
     lease::{AddressClaim, DeviceId, LeaseRequest},
     limits::{MAX_CHILDREN, MAX_SAS, MAX_VIPS},
     reservation::Reservation,
@@ -14,7 +15,7 @@ use evergate_ike::{
     sa::Displaced,
 };
 use evergate_model::{GatewayId, SaId};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 /// The records of one [`Command::PutSas`]: the last one of each SA.
 pub(crate) type RecordBatch<'a> = BTreeMap<SaId, &'a Arc<Record>>;
@@ -135,18 +136,19 @@ impl State {
             Command::UpdateSessions { .. }
             | Command::AuthorizeSessions(_)
             | Command::AcceptLogin(_)
+            | Command::UpdateDhcpLease { .. }
             | Command::AnnounceNas { .. } => self.change_sessions(command),
-            Command::UpdateDhcpLease { identity, lease } => {
-                Ok(self.update_dhcp_lease(identity, lease))
-            }
             Command::Terminate(sas) => Ok(self.terminate(sas)),
             Command::ReportEvents(events) => Ok(self.record_events(events)),
             Command::SetAlerts(alerts) => self.set_alerts(alerts),
             Command::Audit(entry) => Ok(self.body.audit.write(entry)),
             Command::AddApiToken { name, token } => self.add_api_token(name, token),
             Command::RevokeApiToken(name) => self.revoke_api_token(name),
+            Command::NoteMaker(token, maker) => self.note_maker(token, maker),
             Command::ChangeConsole(change) => self.change_console(change),
             Command::RevokeApiCertificates(tags) => Ok(self.revoke_api_certificates(tags)),
+            Command::NoteStatuses(statuses) => Ok(self.note_statuses(statuses)),
+            Command::NoteCrl(record) => Ok(self.note_crl(record)),
             Command::SetUser { .. }
             | Command::SuspendUser(_)
             | Command::LiftBar(_)
@@ -164,12 +166,12 @@ impl State {
             Command::RecordBackup(backup) => Ok(self.record_backup(backup)),
             Command::BeginKeyRotation => self.begin_key_rotation(),
             Command::DeclareCompromise(compromise) => Ok(self.declare_compromise(compromise)),
-            Command::RenewCertificate(name) => self.renew_certificate(name),
             Command::RotateSecret {
                 purpose,
                 expected,
                 secret,
             } => Ok(self.rotate_secret(*purpose, *expected, secret)),
+            Command::RenewCertificate(name) => self.renew_certificate(name),
             Command::RegisterMember { .. }
             | Command::RemoveMember { .. }
             | Command::DescribePlane { .. }
@@ -193,7 +195,7 @@ impl State {
         }
     }
 
-    /// Applies the commands on accounting sessions.
+    /// Applies the commands on what RADIUS and DHCP servers keep for peers.
     fn change_sessions(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::UpdateSessions {
@@ -203,6 +205,9 @@ impl State {
             } => self.update_sessions(*gateway, *epoch, updates),
             Command::AuthorizeSessions(change) => self.authorize_sessions(change),
             Command::AcceptLogin(login) => Ok(self.accept_login(login)),
+            Command::UpdateDhcpLease { identity, lease } => {
+                Ok(self.update_dhcp_lease(identity, lease))
+            }
             Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
             _ => Ok(Outcome::Applied),
         }
@@ -402,7 +407,8 @@ impl State {
         };
         let gateway = first.gateway;
         self.check_epoch(gateway, epoch)?;
-        let batch = self.check_records(gateway, records)?;
+        let records = self.as_stored(records);
+        let batch = self.check_records(gateway, &records)?;
         let spis = self.check_spis(&batch)?;
         let claims: Vec<AddressClaim<'_>> = batch.values().flat_map(|r| claims_of(r)).collect();
         self.body
@@ -449,6 +455,19 @@ impl State {
             self.end(sa, deadline);
         }
         Ok(self.displace(displaced))
+    }
+
+    /// The records without what the format lacks. The proposer applies its own copy of a command,
+    /// and must end up with the state that the others decode.
+    fn as_stored<'a>(&self, records: &'a [Arc<Record>]) -> Cow<'a, [Arc<Record>]> {
+        if self.format_version() >= FormatVersion::THIRD {
+            return Cow::Borrowed(records);
+        }
+        let stored = |record: &Arc<Record>| {
+            let reduced = record.in_second_format();
+            reduced.map_or_else(|| Arc::clone(record), Arc::new)
+        };
+        records.iter().map(stored).collect()
     }
 
     fn advance_half_open(&mut self, epoch: u32, step: &HalfOpenStep) -> Result<Outcome, Refusal> {

@@ -485,6 +485,12 @@ pub enum Command {
     /// Does what [`Command::NoteBackup`] does, and keeps the record. A backup with the new key ends
     /// a rotation, once no member needs another key.
     RecordBackup(Box<crate::BackupRecord>),
+    /// Keeps what issuers have said about certificates, unless they have said something since.
+    NoteStatuses(Vec<evergate_ike::certificate::CertificateStatus>),
+    /// Puts a CRL in force that the proposer has verified, and that the others get from there.
+    NoteCrl(Box<crate::CrlRecord>),
+    /// Makes the join token or API token with this digest end with its maker.
+    NoteMaker(crate::TokenDigest, Box<crate::Maker>),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -675,6 +681,9 @@ pub enum Refusal {
     /// The code, session or token that a new session or code comes from is no longer valid.
     #[error("the code, session or token was used already, has expired or was revoked")]
     ConsoleSessionEnded,
+    /// The credential with which a token is being made has ended.
+    #[error("the caller's credential has been revoked")]
+    MakerRevoked,
     /// The user is not as the command expects.
     #[error("user {0:?} was changed meanwhile")]
     StaleUser(String),

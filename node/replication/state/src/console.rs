@@ -183,6 +183,9 @@ impl State {
         } else {
             self.body.console.apply(change, now)?;
         }
+        if let ConsoleSessionCommand::Revoke(name) = change {
+            self.end_orphans(Some(name));
+        }
         Ok(Outcome::Applied)
     }
 }

@@ -20,10 +20,10 @@ impl State {
 
     /// The initial state of the next generation: the policy with its secrets and ACME certificates,
     /// the users' CA, the virtual gateways, users and their bars, the addresses that identities
-    /// last had, the exposed secrets, the records of backups, and the audit log. SAs and their
-    /// data, events, members and tokens are dropped; members must join again. All cluster-wide
-    /// secrets are renewed. Epochs keep counting as a precaution, although no key survives under
-    /// which they could repeat.
+    /// last had, the exposed secrets, revocations, the records of backups, and the audit log. SAs
+    /// and their data, events, members and tokens are dropped; members must join again. All
+    /// cluster-wide secrets are renewed. Epochs keep counting as a precaution, although no key
+    /// survives under which they could repeat.
     #[must_use]
     pub fn next_generation(&self) -> Self {
         let gateway = |(id, gateway): (&_, &GatewayOwnership)| {
@@ -54,6 +54,8 @@ impl State {
                 users: self.body.users.clone(),
                 exposure: self.body.exposure.clone(),
                 api_revocations: self.body.api_revocations.clone(),
+                statuses: self.body.statuses.clone(),
+                crls: Arc::clone(&self.body.crls),
                 bars: self.body.bars.clone(),
                 people,
                 host_keys: self.body.host_keys.inherited(),

@@ -67,6 +67,7 @@ impl State {
 
     pub(crate) fn distrust_authority(&mut self, authority: KeyDigest) -> Outcome {
         self.body.host_keys.distrusted.insert(authority);
+        self.end_orphans(None);
         Outcome::Applied
     }
 }

@@ -231,7 +231,7 @@ impl State {
     /// The SAs of the connections that differ between two policies. `None` if the policies differ
     /// in the [other tables](Policy::other_tables), which may concern any SA.
     pub fn sas_reconfigured(&self, before: &Policy, after: &Policy) -> Option<BTreeSet<SaId>> {
-        (before.other_tables() == after.other_tables()).then(|| {
+        before.has_other_tables_of(after).then(|| {
             let changed = before.connections.difference(&after.connections);
             let records = changed.entries().flat_map(|c| self.sas_for(&c.name));
             records.map(|record| record.id).collect()

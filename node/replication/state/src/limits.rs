@@ -115,6 +115,10 @@ evergate_catalog::limits! {
     /// member whose CRL has more.
     pub const MAX_API_REVOCATIONS: usize = 16_384;
 
+    /// CRLs from URIs that the cluster keeps in force. The one that has not changed for the longest
+    /// time makes room.
+    pub const MAX_CRL_RECORDS: usize = 128;
+
     /// Versions of the policy that are kept. A snapshot has the changes between them.
     pub const MAX_REVISIONS: usize = 10;
 

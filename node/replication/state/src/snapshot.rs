@@ -84,8 +84,9 @@ parts! {
     named:
         clock members gateways evacuations endings leases tickets sessions revisions secrets keys
         enrolments events alerts audit api_tokens api_revocations users user_changes bars logins
-        acme moves console people host_keys former_owners pki last_backup exposure key_uses;
-    positional: sas reservations replay_edges usage ike_usage;
+        acme moves console people host_keys former_owners pki last_backup exposure key_uses
+        crls makers;
+    positional: sas reservations replay_edges usage ike_usage statuses;
 }
 
 fn tagged<'a>(tag: &str, out: &'a mut Vec<u8>) -> Result<&'a mut Vec<u8>, Unencodable> {

@@ -160,6 +160,10 @@ pub(crate) struct Body {
     pub(crate) last_backup: Option<(UnixMillis, UnixMillis)>,
     pub(crate) exposure: Option<Arc<crate::Exposure>>,
     pub(crate) key_uses: crate::key_uses::KeyUses,
+    pub(crate) statuses: evergate_ike::certificate::Statuses,
+    pub(crate) crls: Arc<Vec<crate::CrlRecord>>,
+    /// By the digests of the tokens that they have made.
+    pub(crate) makers: BTreeMap<crate::TokenDigest, crate::Maker>,
 }
 
 impl State {

@@ -44,6 +44,7 @@ impl Topic {
             | Command::UpdateSessions { .. }
             | Command::AuthorizeSessions(_)
             | Command::AcceptLogin(_) => Self::Sas,
+            Command::NoteStatuses(all) if all.iter().any(|status| status.revoked) => Self::Sas,
             Command::SetUser { .. } | Command::ChangePeople(..) => Self::People,
             Command::ChangeRecords(change)
                 if matches!(**change, RecordCommand::AddVolumes { .. }) =>
@@ -60,6 +61,7 @@ impl Topic {
             | Command::ReportLoad { .. }
             | Command::AttemptLogin { .. }
             | Command::RefundLogin { .. }
+            | Command::NoteStatuses(_)
             | Command::Audit(_) => Self::Entries,
             _ => Self::Cluster,
         }

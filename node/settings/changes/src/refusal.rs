@@ -40,6 +40,8 @@ listed! {
         VoidRule,
         /// A rule that the rule `everybody` shadows.
         ShadowedRule,
+        /// A group whose loss gives more.
+        LostGroup,
         /// The end of tunnels that the change does not name, without force.
         Consent,
         /// A first hook that cannot run, without force.

@@ -166,8 +166,8 @@ pub struct Config {
     pub warnings: Vec<Problem>,
     /// The settings that can be read in two ways. They are among the warnings too.
     pub ambiguities: Vec<crate::Ambiguity>,
-    /// The interfaces without the key `exclusive`; see [`Self::keep_exclusive`].
-    pub unstated_exclusive: Vec<String>,
+    /// The keys that the document leaves to [`Self::keep_unstated`].
+    pub unstated: crate::Unstated,
     /// The number of `stored:` references in the document.
     pub reference_count: usize,
     /// Source locations of the document's tables.
@@ -283,7 +283,7 @@ impl Validator<'_> {
             present_tables,
             warnings: self.problems,
             ambiguities: self.ambiguities,
-            unstated_exclusive: self.unstated_exclusive,
+            unstated: self.unstated,
             reference_count: self.reference_count,
             locations: TableLocations(self.names.into_iter().map(locate).collect()),
         })

@@ -52,6 +52,7 @@ mod templates;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unstated;
 mod validator;
 mod values;
 
@@ -80,6 +81,7 @@ pub use tables::{
     user::unknown_group,
 };
 pub use templates::{TEMPLATES, with_inherited};
+pub use unstated::Unstated;
 pub use values::texts::https_origin;
 
 use document::ConfigFile;
@@ -283,7 +285,7 @@ fn parse_from(
         private_files: map.included_paths(),
         has_unusable_key: false,
         ambiguities: Vec::new(),
-        unstated_exclusive: Vec::new(),
+        unstated: Unstated::default(),
         plane: plane.or_else(|| file.member.as_ref().map(|_| DataplaneTable::default())),
         clustered: file.cluster.is_some(),
         is_of_member: file.member.is_some(),
@@ -294,7 +296,7 @@ fn parse_from(
     let mut config = validator.document(file, present_tables)?;
     if let Some(present) = present {
         let mut policy = std::mem::take(&mut config.policy);
-        config.keep_exclusive(&mut policy, present);
+        config.keep_unstated(&mut policy, present);
         config.policy = policy;
     }
     Ok(Config {

@@ -36,6 +36,11 @@ impl FileStamps {
         Self(stamped.collect::<Option<_>>().unwrap_or_default())
     }
 
+    /// Whether both are known, and show the same files in the same state.
+    pub fn are_same(&self, other: &Self) -> bool {
+        !self.0.is_empty() && self.0 == other.0
+    }
+
     /// Whether these are the stamps of this main file, and none has changed.
     pub fn are_current(&self, main: &Path) -> bool {
         let is_current = |(path, known): &(String, Stamp)| stamp(path.as_ref()) == Some(*known);

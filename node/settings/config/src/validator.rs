@@ -31,8 +31,7 @@ pub(crate) struct Validator<'a> {
     /// Whether a private key was refused. Its certificate is then not reported for lacking a key.
     pub(crate) has_unusable_key: bool,
     pub(crate) ambiguities: Vec<crate::Ambiguity>,
-    /// The interfaces without the key `exclusive`.
-    pub(crate) unstated_exclusive: Vec<String>,
+    pub(crate) unstated: crate::Unstated,
     /// The data plane of the member that the file belongs to.
     pub(crate) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.

@@ -137,6 +137,7 @@ fn configure(member: &Member, provider: &Provider) -> Result<()> {
         format!("set access wiki --create --replace everybody groups=staff {TO_WIKI}"),
         "set access builds --create groups=developers to=10.10.2.10[tcp/8003]".to_owned(),
         "set access finance --create groups=finance to=10.10.2.128/25".to_owned(),
+        "set quota others --create everybody=true rate=1Mbit monthly_volume=24M".to_owned(),
         // A member reports each sixteenth of the volume, and a large one only twice a minute.
         "set quota staff --create groups=staff rate=4Mbit monthly_volume=48M".to_owned(),
     ] {

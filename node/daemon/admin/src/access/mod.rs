@@ -5,6 +5,7 @@ pub(crate) mod audit;
 mod caller;
 mod connection;
 pub(crate) mod console;
+pub(crate) mod makers;
 pub(crate) mod providers;
 mod revocations;
 mod roles;

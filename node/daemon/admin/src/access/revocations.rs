@@ -25,7 +25,7 @@ struct Listed {
     tags: BTreeSet<CertificateTag>,
 }
 
-fn tag(issuer: &[u8], serial: &[u8]) -> CertificateTag {
+pub(super) fn tag(issuer: &[u8], serial: &[u8]) -> CertificateTag {
     // A name in DER includes its length.
     let mut hasher = Hasher::new(&SHA256);
     hasher.update(issuer);

@@ -442,16 +442,17 @@ impl Access {
     ) -> Result<RevokeSessionsResponse, AdminError> {
         check_name(&name)?;
         let ending = |session: &ConsoleSession| session.depends_on(&name);
-        let count = self.unexpired().into_iter().filter(ending).count();
+        let node = &*self.node;
+        let tokens = node.replica.read(|state| state.tokens_made_by(&name));
+        let count = self.unexpired().into_iter().filter(ending).count() + tokens;
         if count == 0 {
-            let none = format!("{name} has no session and no sign-in code");
+            let none = format!("{name} has no session and no sign-in code, and has made no token");
             return Err(AdminError::NotFound(none));
         }
-        let node = &*self.node;
         let change = ConsoleSessionCommand::Revoke(name.clone());
         self.change_restricted(&change)?;
         let now = now(node);
-        if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
+        if tokens > 0 || self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
             evergate_api::commit(node, command(change)).await?;
         }
         Ok(RevokeSessionsResponse {

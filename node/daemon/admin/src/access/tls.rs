@@ -189,6 +189,15 @@ impl ApiTls {
         }
     }
 
+    /// The path from a caller's certificate, which is the first of `chain`, up to a CA.
+    pub(super) fn path(&self, chain: &[Vec<u8>]) -> Result<Vec<Certificate>, AdminError> {
+        let missing = "a client certificate or a bearer token is needed";
+        let (own, between) = chain
+            .split_first()
+            .ok_or_else(|| AdminError::Unauthenticated(missing.into()))?;
+        self.current().path(own, between).map_err(|e| refused(&e))
+    }
+
     /// The caller that a chain of certificates stands for now. The TLS handshake has proved
     /// possession of the key.
     pub(super) fn caller(
@@ -196,16 +205,12 @@ impl ApiTls {
         node: &MemberContext,
         chain: &[Vec<u8>],
     ) -> Result<Caller, AdminError> {
-        let missing = "a client certificate or a bearer token is needed";
-        let (own, between) = chain
-            .split_first()
-            .ok_or_else(|| AdminError::Unauthenticated(missing.into()))?;
-        let refused = |e| AdminError::Unauthenticated(format!("the certificate is refused: {e}"));
-        let path = self.current().path(own, between).map_err(refused)?;
+        let path = self.path(chain)?;
+        let own = &path[0].der;
         // A root is not revoked by its own list, where its serial number may be another's.
         let mut issued = path.iter().filter(|c| !c.is_self_issued() || c.der == *own);
         if issued.any(|c| revocations::is_revoked(node, &self.crls, c)) {
-            return Err(refused(CertificateError::Revoked));
+            return Err(refused(&CertificateError::Revoked));
         }
         let mut keys = path
             .iter()
@@ -238,6 +243,10 @@ impl ApiTls {
             ..certified(certificate, &self.config.roles)?
         })
     }
+}
+
+fn refused(error: &CertificateError) -> AdminError {
+    AdminError::Unauthenticated(format!("the certificate is refused: {error}"))
 }
 
 /// The caller with the highest role that a certificate names or that a pattern gives it.

@@ -117,9 +117,11 @@ pub(crate) async fn create(
         until = until.min(end);
     }
     let secret = new_secret(PREFIX);
-    let token = creator.child(digest_of(&secret), role_from_proto(request.role())?, until);
+    let digest = digest_of(&secret);
+    let token = creator.child(digest, role_from_proto(request.role())?, until);
     let name = request.name;
     commit(node, Command::AddApiToken { name, token }).await?;
+    super::makers::tie_api_token(node, digest, &creator).await?;
     Ok(CreateTokenResponse {
         token: secret,
         expires_at_ms: clock.shown(until),

@@ -9,6 +9,7 @@ mod own;
 mod progress;
 mod relayed;
 mod replicated;
+mod revocation;
 mod rules;
 mod saturated;
 pub(crate) mod topology;

@@ -10,7 +10,7 @@ use evergate_api::walk;
 use evergate_config::review::age;
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
-    policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy, TunnelInterface},
+    policy::{Connection, DhcpLease, Policy, TunnelInterface},
     record::Phase,
     sa::FailureReason,
 };
@@ -90,7 +90,10 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let radius = node
         .radius
         .failures(&policy, !node.gateways.all().is_empty(), CRL_TIMEOUT);
-    let (crls, radius) = tokio::join!(crls(node, &policy), radius);
+    let (crls, radius) = tokio::join!(
+        super::revocation::findings(node, &policy, CRL_TIMEOUT),
+        radius
+    );
     add(Subject::Revocation, crls);
     let radius = radius.into_iter().map(|text| (Severity::Warning, text));
     add(Subject::Radius, radius.collect());
@@ -425,46 +428,6 @@ fn authority(node: &RunningMember) -> Vec<(Severity, String)> {
         (severity(found), text)
     };
     found.map(say).into_iter().collect()
-}
-
-/// Reports CRLs that are unavailable or expired.
-async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity, String)> {
-    let uris: BTreeSet<String> = policy
-        .authorities
-        .iter()
-        .flat_map(|a| a.crl_uris.clone())
-        .collect();
-    let now = calendar();
-    if !uris.is_empty() {
-        let here = Arc::clone(node);
-        let uris: Vec<String> = uris.into_iter().collect();
-        // A slower fetch continues, so that its result is available next time.
-        let looking = Task::contained("crl-fetch")
-            .spawn(async move { here.credentials.fetch_crls(&uris, now).await });
-        let _ = timeout(CRL_TIMEOUT, looking).await;
-    }
-    let failures = node.credentials.failures(now).into_iter();
-    let strict = policy.connections.iter().find(|c| {
-        c.remote_auths().any(|auth| {
-            matches!(auth.certificates(), RemoteAuth::Pubkey { revocation, .. } if *revocation != RevocationPolicy::Relaxed)
-        })
-    });
-    let say = |what: String| match strict {
-        Some(connection) => {
-            let name = &connection.name;
-            (
-                Severity::Error,
-                format!(
-                    "{what}: peers are refused where revocation is not \"relaxed\", as in connection {name:?}"
-                ),
-            )
-        }
-        None => (
-            Severity::Warning,
-            format!("{what}: certificates revoked in the meantime are accepted"),
-        ),
-    };
-    failures.map(say).collect()
 }
 
 /// Reports limits that the kernel cannot enforce, and hooks of the policy that are not run.

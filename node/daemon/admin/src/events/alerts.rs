@@ -10,7 +10,7 @@ use evergate_api::error::clipped;
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
 use evergate_host::until_tick;
-use evergate_member::cluster::MemberContext;
+use evergate_member::{cluster::MemberContext, running::RunningMember};
 use evergate_model::UnixMillis;
 use evergate_monitor::{AlertKind, Monitor, PERIOD};
 use evergate_oidc::{CHECKS_FAILING, Providers};
@@ -25,17 +25,19 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// Checks forever while this member leads or has no majority, and publishes the result. An alert is
 /// raised when two checks in a row find it, and cleared when two do not.
 pub(crate) async fn keep(
-    node: Arc<MemberContext>,
+    member: Arc<RunningMember>,
     doctor: Arc<Doctor>,
     providers: Arc<Providers>,
     publisher: watch::Sender<Option<ListAlertsResponse>>,
 ) {
+    let node = Arc::clone(&member.context);
     let mut checks = StateChecks::default();
     let mut previous: Option<(Vec<Alert>, Vec<Alert>)> = None;
     loop {
         // The monitors have finished their rounds by then.
         tokio::time::sleep(until_tick(PERIOD) + PERIOD / 6).await;
         report_portal(&node, &doctor);
+        report_revocation(&member, &doctor);
         let has_majority = node.coordinator.quorum.lost_for().is_none();
         if has_majority && !node.coordinator.leads() {
             previous = None;
@@ -151,6 +153,15 @@ fn report_portal(node: &MemberContext, doctor: &Doctor) {
     doctor
         .monitor
         .report(AlertKind::PortalDown, &node.name, text);
+}
+
+/// A member without a gateway checks no peer, and so does not notice when a server returns.
+fn report_revocation(node: &RunningMember, doctor: &Doctor) {
+    let outages = node.credentials.outages(node.clock.calendar());
+    let is_failing = !outages.is_empty() && !node.gateways.all().is_empty();
+    let text = is_failing.then(|| format!("at {}, {}", node.name, outages.join("; ")));
+    let kind = AlertKind::RevocationUnavailable;
+    doctor.monitor.report(kind, &node.name, text);
 }
 
 /// The checks of the replicated state.

@@ -4,5 +4,6 @@
 pub(crate) mod dpd_on_demand;
 pub(crate) mod inactivity;
 pub(crate) mod reauthorization;
+mod rechecks;
 pub mod terminations;
 pub(crate) mod volume;

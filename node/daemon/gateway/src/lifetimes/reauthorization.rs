@@ -1,5 +1,5 @@
 //! Ends the SAs that have lost their access (invariant 11). All SAs are [checked](Judge) when the
-//! service starts and when a CRL changes, and a change of the policy or a user has those checked
+//! service starts. A change of the policy, a user, a CRL or a certificate's status has those checked
 //! that it can affect. Each record is also checked when it changes, since a login may complete
 //! after the change that would have refused it.
 
@@ -9,7 +9,7 @@ use evergate_ike::{
     certificate::KnownCrls,
     policy::Policy,
     record::{AnyPhase, CloseReason, Deadline, Record},
-    sa::{Judge, Loss, SaCommand, SaLabel, Withdrawal, labels_affected},
+    sa::{Judge, Loss, SaCommand, SaLabel, Withdrawal, labels_affected, labels_revoked},
 };
 use evergate_model::SaId;
 use evergate_state::{State, Topic};
@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// Records checked at a time. The check shares its runtime with the IKE workers.
-const PIECE: usize = 64;
+pub(super) const PIECE: usize = 64;
 
 /// Minimum time between two checks. Changes from a busy log are coalesced meanwhile.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -43,6 +43,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
         () = service.passive.cancelled() => {}
         () = Reauthorizer::new(&service, uris).run() => {}
         () = follow_crls(&service, wanted) => {}
+        () = super::rechecks::run(&service) => {}
     }
 }
 
@@ -155,8 +156,12 @@ impl<'a> Reauthorizer<'a> {
         self.users_seen = users_seen;
         self.note_affected(users);
         let has_new_crls = self.fetched.has_changed().unwrap_or(false);
+        let statuses = self.service.parts.log.read(|state| {
+            let mut new = state.statuses().revoked_since(&self.judge.crls().statuses);
+            new.next().map(|_| state.statuses().clone())
+        });
         let policy = Arc::clone(&policies[0]);
-        if Arc::ptr_eq(&policy, self.judge.policy()) && !has_new_crls {
+        if Arc::ptr_eq(&policy, self.judge.policy()) && !has_new_crls && statuses.is_none() {
             return;
         }
         let is_complete = policies.iter().any(|p| Arc::ptr_eq(p, self.judge.policy()));
@@ -167,13 +172,16 @@ impl<'a> Reauthorizer<'a> {
                 self.note_affected(labels_affected(&pair[1], &pair[0]));
             }
         }
-        let fetched = {
-            let latest = self.fetched.borrow_and_update();
-            self.is_stale |= latest.has_changed();
-            latest.clone()
+        let fetched = self.fetched.borrow_and_update().clone();
+        let crls = KnownCrls {
+            held: self.service.parts.authenticator.held_crls(&policy).await,
+            fetched,
+            statuses: statuses.unwrap_or_else(|| self.judge.crls().statuses.clone()),
         };
-        let held = self.service.parts.authenticator.held_crls(&policy).await;
-        self.judge = Judge::new(policy, KnownCrls { held, fetched });
+        if !self.is_stale {
+            self.note_affected(labels_revoked(self.judge.crls(), &crls));
+        }
+        self.judge = Judge::new(policy, crls);
     }
 
     /// The versions of the policy from the present one back to the judge's, or all that are kept.
@@ -305,7 +313,11 @@ impl<'a> Reauthorizer<'a> {
 }
 
 /// Sends an SA the command to end. Returns whether the SA's worker knows the SA.
-async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: &Loss) -> bool {
+pub(super) async fn end(
+    service: &GatewayService,
+    record: &Record,
+    Loss { child, reason }: &Loss,
+) -> bool {
     let sa = record.id;
     let (reply, is_known) = oneshot::channel();
     let end = Deadline::after_delete(service.parts.local.clock.now(), CloseReason::Withdrawn);

@@ -4,6 +4,7 @@ use evergate_ike::{
     certificate::{CertificateError, Crl, Revalidation, Verification, VerifiedIdentity},
     eap::{EapAnswer, RelayAnswer, RelayRequest, TlsStep},
     policy::Policy,
+    record::Record,
     signature::Scheme,
 };
 use evergate_model::UnixMillis;
@@ -43,6 +44,19 @@ pub trait Authenticator: Send + Sync {
         now: UnixMillis,
         question: Revalidation,
     ) -> BoxFuture<'static, Result<(), CertificateError>>;
+
+    /// Asks again about the certificates and the keys in DNS of an established SA's peer. A
+    /// revocation is committed, and every owner then finds it in the state. The result is an error
+    /// only if DNS no longer has a key.
+    fn recheck(
+        &self,
+        policy: Arc<Policy>,
+        now: UnixMillis,
+        record: Arc<Record>,
+    ) -> BoxFuture<'static, Result<(), CertificateError>>;
+
+    /// Changes whenever an operator wants all that asked at once.
+    fn reloads(&self) -> watch::Receiver<()>;
 
     /// Parses the CRLs that are part of a policy.
     fn held_crls(&self, policy: &Policy) -> BoxFuture<'static, Vec<Arc<Crl>>>;

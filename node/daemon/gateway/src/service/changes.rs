@@ -43,3 +43,19 @@ impl GatewayService {
         }
     }
 }
+
+impl super::ServiceParts {
+    /// Waits until the policy in force meets a condition. `changes` follows that policy.
+    pub async fn until_policy(
+        &self,
+        mut changes: tokio::sync::watch::Receiver<()>,
+        is_met: impl Fn(&evergate_ike::policy::Policy) -> bool,
+    ) {
+        while !is_met(&self.policy.load()) {
+            if changes.changed().await.is_err() {
+                // The policy is final, as the member stops.
+                pending::<()>().await;
+            }
+        }
+    }
+}

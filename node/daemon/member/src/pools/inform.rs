@@ -4,12 +4,10 @@
 //! The socket is a raw one on the tunnel device. It occupies no port, so a DHCP server may run on
 //! the same host, and it can answer from any address that the peer's selectors admit.
 
-use super::{
-    dhcp::{Inform, Parameters},
-    receiver,
-};
+use super::receiver;
 use crate::gateways::Gateways;
 use anyhow::Context;
+use evergate_aaa::dhcp::inform::{Inform, Parameters};
 use evergate_catalog::log;
 use evergate_ike::{
     policy::{Policy, PoolClient, common_networks},

@@ -1,16 +1,8 @@
 //! Messages that a member sends on behalf of peers with addresses from pools, and to them: proxy
-//! ARP and neighbour discovery on its links, requests to DHCP servers, and answers to DHCPINFORM in
-//! their tunnels.
+//! ARP and neighbour discovery on its links, and answers to DHCPINFORM in their tunnels.
 
-mod answer;
-mod dhcp;
 mod inform;
 mod neighbours;
-mod relay;
-mod socket;
-
-pub use answer::DhcpAnswer;
-pub(crate) use relay::DhcpRelay;
 
 use crate::{cluster::MemberContext, gateways::Gateways};
 use evergate_catalog::log;

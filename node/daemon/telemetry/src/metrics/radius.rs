@@ -1,8 +1,9 @@
 //! RADIUS: how its servers answer, and what waits for them.
 
 use super::writer::MetricWriter;
+use evergate_aaa::radius::DaeResult;
 use evergate_ike::policy::Policy;
-use evergate_member::{radius::DaeResult, running::RunningMember};
+use evergate_member::running::RunningMember;
 use std::fmt;
 
 pub(super) fn write(

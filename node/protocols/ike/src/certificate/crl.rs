@@ -2,26 +2,34 @@
 //! positions of their serial numbers are kept beside the list itself.
 
 use super::{
-    Certificate, CertificateError, distribution_points, malformed, millis,
+    Certificate, CertificateError, IssuerSerial, delta_uris, distribution_points, malformed,
+    millis,
     signed::{Signed, contents},
 };
+use aws_lc_rs::digest::{SHA256, digest};
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateRevocationListDer, pem::PemObject};
 use std::{ops::Range, sync::OnceLock};
 use x509_cert::{
     der::{
         self, Decode, Reader, SliceReader, Tag,
-        asn1::{AnyRef, ObjectIdentifier},
+        asn1::{AnyRef, ObjectIdentifier, UintRef},
     },
     ext::{
         Extensions,
-        pkix::{IssuingDistributionPoint, name::DistributionPointName},
+        pkix::{CrlReason, FreshestCrl, IssuingDistributionPoint, name::DistributionPointName},
     },
     time::Time,
 };
 
+const NUMBER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.20");
+const REASON: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.21");
 const DELTA_INDICATOR: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.27");
 const SCOPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.28");
+const FRESHEST: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.46");
+
+/// A CRL number (RFC 5280 §5.2.3), of up to 20 bytes. Its length comes first, for the order.
+type Number = (usize, Vec<u8>);
 
 /// A CRL. Its signature is verified on use, with the issuer's key from the certification path.
 #[derive(Debug)]
@@ -30,6 +38,9 @@ pub struct Crl {
     /// Positions of the revoked serial numbers in `der`, without leading zeros, sorted by their
     /// bytes.
     serials: Vec<Range<usize>>,
+    /// The same for the certificates that a delta CRL takes off its base (RFC 5280 §5.3.1).
+    released: Vec<Range<usize>>,
+    digest: [u8; 32],
     /// DER of the CRL's issuer name.
     pub(super) issuer: Vec<u8>,
     pub(super) this_update: UnixMillis,
@@ -37,6 +48,12 @@ pub struct Crl {
     /// The subset of the issuer's certificates that the CRL covers; `None` for all (RFC 5280
     /// §5.2.5).
     scope: Option<IssuingDistributionPoint>,
+    number: Option<Number>,
+    /// For a delta CRL, the number of the oldest complete CRL that it updates (RFC 5280 §5.2.4).
+    base: Option<Number>,
+    /// Whether the issuer publishes delta CRLs for this one (RFC 5280 §5.2.6).
+    pub(super) announces_delta: bool,
+    delta_uris: Vec<String>,
     /// The key that its signature was verified with, so that this is not repeated for every peer.
     signer: OnceLock<Vec<u8>>,
 }
@@ -46,7 +63,8 @@ struct Fields<'a> {
     issuer: &'a [u8],
     this_update: Time,
     next_update: Option<Time>,
-    serials: Vec<&'a [u8]>,
+    /// The serial number of each entry, and the rest of that entry.
+    entries: Vec<(&'a [u8], &'a [u8])>,
     extensions: Extensions,
 }
 
@@ -63,14 +81,14 @@ impl<'a> Fields<'a> {
         let this_update = Time::decode(&mut fields)?;
         let has_next = matches!(next(&fields), Some(Tag::UtcTime | Tag::GeneralizedTime));
         let next_update = has_next.then(|| Time::decode(&mut fields)).transpose()?;
-        let mut serials = Vec::new();
+        let mut listed = Vec::new();
         if next(&fields) == Some(Tag::Sequence) {
             let mut entries = contents(fields.tlv_bytes()?)?;
             while !entries.is_finished() {
                 let mut entry = SliceReader::new(AnyRef::decode(&mut entries)?.value())?;
                 let serial = AnyRef::decode(&mut entry)?.value();
                 let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-                serials.push(&serial[zeros..]);
+                listed.push((&serial[zeros..], entry.read_slice(entry.remaining_len())?));
             }
         }
         let extensions = match fields.is_finished() {
@@ -82,39 +100,57 @@ impl<'a> Fields<'a> {
             issuer,
             this_update,
             next_update,
-            serials,
+            entries: listed,
             extensions,
         })
     }
 
+    fn extension(&self, oid: ObjectIdentifier) -> Option<&[u8]> {
+        let found = self.extensions.iter().find(|e| e.extn_id == oid)?;
+        Some(found.extn_value.as_bytes())
+    }
+
+    fn number(&self, oid: ObjectIdentifier) -> der::Result<Option<Number>> {
+        let number = self.extension(oid).map(UintRef::from_der).transpose()?;
+        Ok(number.map(|n| (n.as_bytes().len(), n.as_bytes().to_vec())))
+    }
+
     /// Reads the scope, and refuses what would change the meaning of the entries.
     fn scope(&self) -> Result<Option<IssuingDistributionPoint>, CertificateError> {
-        let mut scope = None;
-        for extension in &self.extensions {
-            match extension.extn_id {
-                DELTA_INDICATOR => return Err(malformed("delta CRLs are not supported")),
-                SCOPE => {
-                    let read = IssuingDistributionPoint::from_der(extension.extn_value.as_bytes());
-                    scope = Some(read.map_err(malformed)?);
-                }
-                oid if extension.critical => {
-                    return Err(CertificateError::CriticalExtension(oid.to_string()));
-                }
-                _ => {}
-            }
+        let known = [NUMBER, DELTA_INDICATOR, SCOPE, FRESHEST];
+        let mut critical = self.extensions.iter().filter(|e| e.critical);
+        if let Some(unknown) = critical.find(|e| !known.contains(&e.extn_id)) {
+            let oid = unknown.extn_id.to_string();
+            return Err(CertificateError::CriticalExtension(oid));
         }
-        match scope {
+        let scope = self
+            .extension(SCOPE)
+            .map(IssuingDistributionPoint::from_der);
+        match scope.transpose().map_err(malformed)? {
             Some(scope) if scope.indirect_crl => Err(malformed("indirect CRLs are not supported")),
             scope => Ok(scope),
         }
     }
 }
 
+/// Whether an entry, after its serial number, has the reason removeFromCRL.
+fn is_release(rest: &[u8]) -> bool {
+    let read = || -> der::Result<bool> {
+        let mut fields = SliceReader::new(rest)?;
+        let _date = fields.tlv_bytes()?;
+        let extensions = Extensions::decode(&mut fields)?;
+        let reason = extensions.iter().find(|e| e.extn_id == REASON);
+        let reason = reason.map(|e| CrlReason::from_der(e.extn_value.as_bytes()));
+        Ok(reason.transpose()? == Some(CrlReason::RemoveFromCRL))
+    };
+    read().unwrap_or(false)
+}
+
 impl Crl {
     /// Parses a CRL from DER or PEM.
     ///
     /// # Errors
-    /// If the input is not a CRL, or is of an unsupported kind (indirect, delta).
+    /// If the input is not a CRL, or is an indirect one.
     pub fn parse(bytes: &[u8]) -> Result<Self, CertificateError> {
         let der = if bytes.starts_with(b"\x30") {
             bytes.to_vec()
@@ -126,20 +162,79 @@ impl Crl {
         let signed = Signed::parse(&der)?;
         let mut fields = Fields::read(signed.data).map_err(malformed)?;
         signed.scheme()?;
-        fields.serials.sort_unstable();
-        let place = |serial: &&[u8]| {
+        fields.entries.sort_unstable_by_key(|(serial, _)| *serial);
+        let base = fields.number(DELTA_INDICATOR).map_err(malformed)?;
+        let (mut serials, mut released) = (Vec::new(), Vec::new());
+        for (serial, rest) in &fields.entries {
             let start = serial.as_ptr().addr() - der.as_ptr().addr();
-            start..start + serial.len()
-        };
+            let kind = if base.is_some() && is_release(rest) {
+                &mut released
+            } else {
+                &mut serials
+            };
+            kind.push(start..start + serial.len());
+        }
+        let deltas = fields.extension(FRESHEST).map(FreshestCrl::from_der);
+        let deltas = deltas.transpose().map_err(malformed)?;
+        let hash = digest(&SHA256, &der);
         Ok(Self {
-            serials: fields.serials.iter().map(place).collect(),
+            serials,
+            released,
+            digest: std::array::from_fn(|at| hash.as_ref()[at]),
             issuer: fields.issuer.to_vec(),
             this_update: millis(fields.this_update),
             next_update: fields.next_update.map(millis),
             scope: fields.scope()?,
+            // Without a number the CRL is still a CRL, but no delta fits it.
+            number: fields.number(NUMBER).unwrap_or(None),
+            announces_delta: deltas.is_some() && base.is_none(),
+            delta_uris: deltas.map(delta_uris).unwrap_or_default(),
+            base,
             signer: OnceLock::new(),
             der,
         })
+    }
+
+    /// The CRL in DER.
+    pub fn der(&self) -> &[u8] {
+        &self.der
+    }
+
+    /// SHA-256 of that.
+    pub fn digest(&self) -> [u8; 32] {
+        self.digest
+    }
+
+    /// The issuer's date of the CRL.
+    pub fn this_update(&self) -> UnixMillis {
+        self.this_update
+    }
+
+    /// The key that the signature was [verified](Self::is_signed_by) with, if it was.
+    pub fn signer(&self) -> Option<&[u8]> {
+        self.signer.get().map(Vec::as_slice)
+    }
+
+    /// The HTTP and HTTPS URIs of the delta CRLs that update this one.
+    pub fn delta_uris(&self) -> &[String] {
+        &self.delta_uris
+    }
+
+    /// Whether the CRL has only the changes since another one.
+    pub fn is_delta(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// Whether this is a delta CRL that completes `base` (RFC 5280 §5.2.4).
+    pub fn updates(&self, base: &Self) -> bool {
+        self.is_delta()
+            && self.base <= base.number
+            && (&self.issuer, &self.scope) == (&base.issuer, &base.scope)
+    }
+
+    /// Whether this CRL was issued before `other`, by their numbers.
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        self.number < other.number
     }
 
     /// The time at which the next CRL is due.
@@ -192,7 +287,7 @@ impl Crl {
     }
 
     /// Whether this CRL is older than `other`, or as old and lacks one of that list's revocations.
-    pub(crate) fn is_superseded_by(&self, other: &Self) -> bool {
+    pub fn is_superseded_by(&self, other: &Self) -> bool {
         let lacks = |(issuer, serial): (&[u8], &[u8])| !self.lists(issuer, serial);
         self.this_update < other.this_update
             || (self.this_update == other.this_update && other.entries().any(lacks))
@@ -203,21 +298,41 @@ impl Crl {
         self.lists(&certificate.issuer, &certificate.serial)
     }
 
-    /// Whether the CRL lists a serial number, without leading zeros, of this issuer.
-    pub(super) fn lists(&self, issuer: &[u8], serial: &[u8]) -> bool {
-        let order = |place: &Range<usize>| self.der[place.clone()].cmp(serial);
-        self.issuer == issuer && self.serials.binary_search_by(order).is_ok()
+    /// Whether the CRL ends the hold on this certificate.
+    pub(super) fn releases(&self, certificate: &Certificate) -> bool {
+        self.has(&self.released, &certificate.serial)
     }
 
-    /// Whether the CRL is still current at `now`.
-    pub(super) fn is_current(&self, now: UnixMillis) -> bool {
-        self.next_update.is_none_or(|next| now <= next)
+    /// Whether the CRL lists a serial number, without leading zeros, of this issuer.
+    pub(super) fn lists(&self, issuer: &[u8], serial: &[u8]) -> bool {
+        self.issuer == issuer && self.has(&self.serials, serial)
+    }
+
+    fn has(&self, places: &[Range<usize>], serial: &[u8]) -> bool {
+        let order = |place: &Range<usize>| self.der[place.clone()].cmp(serial);
+        places.binary_search_by(order).is_ok()
+    }
+
+    /// The certificates that this CRL lists, and an earlier one does not.
+    pub(crate) fn added_since<'a>(
+        &'a self,
+        earlier: Option<&'a Self>,
+    ) -> impl Iterator<Item = IssuerSerial> {
+        let earlier = earlier.filter(|earlier| earlier.issuer == self.issuer);
+        // Both are sorted, so one pass suffices.
+        let mut known = earlier.into_iter().flat_map(Self::entries).peekable();
+        let is_new = move |entry: &(&[u8], &[u8])| {
+            while known.next_if(|old| old.1 < entry.1).is_some() {}
+            known.peek().is_none_or(|old| old.1 != entry.1)
+        };
+        let added = self.entries().filter(is_new);
+        added.map(|(issuer, serial)| IssuerSerial::new(issuer, serial))
     }
 }
 
 impl PartialEq for Crl {
     fn eq(&self, other: &Self) -> bool {
-        self.der == other.der
+        self.digest == other.digest
     }
 }
 

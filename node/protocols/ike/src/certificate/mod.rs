@@ -10,8 +10,10 @@ mod names;
 pub mod ocsp;
 mod path;
 mod revalidation;
+mod revocation;
 mod signed;
 mod signer;
+mod status;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -22,10 +24,11 @@ mod verification;
 
 pub use crl::Crl;
 pub use path::MAX_DEPTH;
-pub use path::RevocationData;
 pub use revalidation::{Revalidation, RevocationCheck};
+pub use revocation::{RevocationData, STATUS_GRACE};
 pub(crate) use signer::Trust;
 pub use signer::{KnownCrls, PeerChain, Signer};
+pub use status::{CertificateRef, CertificateStatus, IssuerSerial, StatusSource, Statuses};
 pub(crate) use verification::encoding;
 pub use verification::{PeerCredentials, RevocationSources, Verification, VerifiedIdentity};
 
@@ -41,7 +44,8 @@ use x509_cert::{
     der::{self, Decode, Encode, asn1::ObjectIdentifier},
     ext::pkix::{
         AuthorityInfoAccessSyntax, BasicConstraints, CrlDistributionPoints, ExtendedKeyUsage,
-        KeyUsage, SubjectKeyIdentifier,
+        FreshestCrl, KeyUsage, SubjectKeyIdentifier,
+        crl::dp::DistributionPoint,
         name::{DistributionPointName, GeneralName},
     },
 };
@@ -132,6 +136,11 @@ pub enum CertificateError {
     /// The revocation status is unknown, and the policy requires it.
     #[error("the revocation status is unknown")]
     RevocationUnknown,
+    /// The same, and the issuer names no place for the status that we can ask.
+    #[error(
+        "the revocation status is unknown, and is published only where it cannot be fetched, as by LDAP: add HTTP addresses of the CRL and its delta CRL to crl_uris of an authority, or set remote.revocation = \"relaxed\""
+    )]
+    StatusOutOfReach,
     /// The certificate is not among those pinned by the connection.
     #[error("the certificate is not among the connection's certs")]
     NotPinned,
@@ -159,6 +168,11 @@ pub enum CertificateError {
 }
 
 impl CertificateError {
+    /// Whether the certificate may be good, and only its status is missing.
+    pub fn is_status_unknown(&self) -> bool {
+        matches!(self, Self::RevocationUnknown | Self::StatusOutOfReach)
+    }
+
     /// Returns the kind of credential that is not accepted, for messages.
     pub(crate) fn subject(&self) -> &'static str {
         match self {
@@ -205,9 +219,11 @@ pub struct Certificate {
     pub may_revoke: bool,
     /// Whether the certificate names any source of revocation status, even one that we cannot use.
     pub names_status_source: bool,
-    /// HTTP URIs of its CRL distribution points.
+    /// Whether the certificate says that its issuer publishes delta CRLs (RFC 5280 §4.2.1.15).
+    pub announces_delta: bool,
+    /// HTTP and HTTPS URIs of its CRL distribution points, and then those of its delta CRLs.
     pub crl_uris: Vec<String>,
-    /// HTTP URIs of its OCSP responders.
+    /// HTTP and HTTPS URIs of its OCSP responders.
     pub ocsp_uris: Vec<String>,
 }
 
@@ -233,6 +249,8 @@ impl Certificate {
         // An unreadable list of purposes must not be treated as absent.
         tbs.get_extension::<ExtendedKeyUsage>().map_err(malformed)?;
         let responders = ocsp_responders(tbs)?;
+        let deltas = tbs.get_extension::<FreshestCrl>().map_err(malformed)?;
+        let deltas = deltas.map(|(_, points)| delta_uris(points));
         let serial = tbs.serial_number().as_bytes();
         let first = serial.iter().position(|b| *b != 0).unwrap_or(serial.len());
         Ok(Self {
@@ -256,7 +274,8 @@ impl Certificate {
             may_revoke: usage.as_ref().is_none_or(KeyUsage::crl_sign),
             names_status_source: !responders.is_empty()
                 || crl_names(tbs).map_err(malformed)?.is_some(),
-            crl_uris: crl_uris(tbs)?,
+            announces_delta: deltas.is_some(),
+            crl_uris: [crl_uris(tbs)?, deltas.unwrap_or_default()].concat(),
             ocsp_uris: uris(responders.iter()).take(MAX_URIS).collect(),
             der: der.to_vec(),
         })
@@ -337,14 +356,25 @@ fn millis(time: x509_cert::time::Time) -> UnixMillis {
     UnixMillis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 
-/// The HTTP URIs of a list of names.
+/// Whether a URI has a scheme by which CRLs and OCSP responses are fetched.
+pub fn is_http(uri: &str) -> bool {
+    let scheme = uri.split_once("://").map_or("", |(scheme, _)| scheme);
+    scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
+}
+
+/// The HTTP and HTTPS URIs of a list of names.
 fn uris<'a>(names: impl Iterator<Item = &'a GeneralName>) -> impl Iterator<Item = String> {
     names.filter_map(|name| match name {
-        GeneralName::UniformResourceIdentifier(uri) if uri.as_str().starts_with("http://") => {
+        GeneralName::UniformResourceIdentifier(uri) if is_http(uri.as_str()) => {
             Some(uri.as_str().to_owned())
         }
         _ => None,
     })
+}
+
+/// URIs of the delta CRLs that a certificate or a CRL announces.
+fn delta_uris(points: FreshestCrl) -> Vec<String> {
+    uris(full_names(points.0).iter()).take(MAX_URIS).collect()
 }
 
 /// URIs of the complete CRLs published by the certificate's own issuer (RFC 5280 §4.2.1.13).
@@ -355,16 +385,20 @@ fn crl_uris(tbs: &x509_cert::TbsCertificate) -> Result<Vec<String>, CertificateE
 
 /// Distribution point names of the issuer's complete CRLs; `None` if the extension is absent.
 fn crl_names(tbs: &x509_cert::TbsCertificate) -> Result<Option<Vec<GeneralName>>, der::Error> {
-    let Some((_, points)) = tbs.get_extension::<CrlDistributionPoints>()? else {
-        return Ok(None);
-    };
-    let whole = points.0.into_iter();
-    let whole = whole.filter(|p| p.reasons.is_none() && p.crl_issuer.is_none());
+    let points = tbs.get_extension::<CrlDistributionPoints>()?;
+    Ok(points.map(|(_, points)| full_names(points.0)))
+}
+
+/// The names of the points that have CRLs of the issuer itself, for all reasons.
+fn full_names(points: Vec<DistributionPoint>) -> Vec<GeneralName> {
+    let whole = points
+        .into_iter()
+        .filter(|p| p.reasons.is_none() && p.crl_issuer.is_none());
     let names = whole.filter_map(|p| match p.distribution_point {
         Some(DistributionPointName::FullName(names)) => Some(names),
         _ => None,
     });
-    Ok(Some(names.flatten().collect()))
+    names.flatten().collect()
 }
 
 /// Like `crl_names`, for the DER of a previously parsed certificate.

@@ -1,7 +1,8 @@
-//! Later checks of certificates that were verified once: a resumed session must not outlive them.
+//! Later checks of certificates that were verified once: no session must outlive them.
 
 use super::{
-    Certificate, CertificateError, PeerChain, RevocationData, RevocationSources, path,
+    Certificate, CertificateError, CertificateRef, CertificateStatus, PeerChain, RevocationData,
+    RevocationSources, Verification, VerifiedIdentity, path, revocation::Link,
     verification::revocation_sources,
 };
 use crate::policy::{Policy, RemoteAuth, RevocationPolicy};
@@ -16,7 +17,7 @@ pub struct Revalidation {
     pub paths: Vec<(usize, PeerChain)>,
 }
 
-/// A [`Revalidation`] that lacks only the revocation data.
+/// A check of validated paths that lacks only the revocation data.
 #[derive(Debug, Default)]
 pub struct RevocationCheck {
     /// The sources of the revocation data.
@@ -52,10 +53,29 @@ impl Revalidation {
     }
 }
 
+impl Verification {
+    /// The check that a verified peer has yet to pass; `None` if it has no
+    /// [sources](Self::sources).
+    pub fn revocation_check(
+        &self,
+        verified: &VerifiedIdentity,
+        policy: &Policy,
+    ) -> Option<RevocationCheck> {
+        let sources = self.sources(verified, policy)?;
+        let auth = policy
+            .connection(&verified.connection)?
+            .remote_auth(self.round);
+        let path = RestoredPath {
+            own: verified.certificate.clone()?,
+            issuers: verified.issuers.clone(),
+            strictness: auth.revocation()?,
+        };
+        let paths = vec![path];
+        Some(RevocationCheck { sources, paths })
+    }
+}
+
 fn restore(chain: &PeerChain, auth: &RemoteAuth, policy: &Policy) -> Option<RestoredPath> {
-    let RemoteAuth::Pubkey { revocation, .. } = auth.certificates() else {
-        return None;
-    };
     // The path may go on above the CA that the connection names.
     let trusted = auth.anchors(policy);
     trusted.iter().find(|authority| chain.passes(authority))?;
@@ -67,7 +87,7 @@ fn restore(chain: &PeerChain, auth: &RemoteAuth, policy: &Policy) -> Option<Rest
     Some(RestoredPath {
         own: parsed.next()??,
         issuers: parsed.collect::<Option<_>>()?,
-        strictness: *revocation,
+        strictness: auth.revocation()?,
     })
 }
 
@@ -77,7 +97,30 @@ impl RevocationCheck {
     /// # Errors
     /// If a certificate is revoked, or its status is required and unknown.
     pub fn run(&self, known: RevocationData<'_>, now: UnixMillis) -> Result<(), CertificateError> {
-        let mut paths = self.paths.iter();
-        paths.try_for_each(|p| path::check_revocation(&p.own, &p.issuers, known, p.strictness, now))
+        let rejected = self.paths.iter().find_map(|path| {
+            path::first_rejected((&path.own, &path.issuers), known, path.strictness, now)
+        });
+        rejected.map_or(Ok(()), |(objection, _)| Err(objection))
+    }
+
+    /// What the CRLs say about the certificates.
+    pub fn verdicts(&self, known: RevocationData<'_>, now: UnixMillis) -> Vec<CertificateStatus> {
+        let verdicts = self.links().filter_map(|link| known.by_lists(link, now));
+        verdicts.collect()
+    }
+
+    /// For each certificate, the faults of its sources that leave it without a current status.
+    pub fn complaints(
+        &self,
+        known: RevocationData<'_>,
+        now: UnixMillis,
+    ) -> Vec<(CertificateRef, Vec<String>)> {
+        let of_link = |link: Link<'_>| (link.subject(), known.complaints(link, now));
+        self.links().map(of_link).collect()
+    }
+
+    fn links(&self) -> impl Iterator<Item = Link<'_>> {
+        let paths = self.paths.iter();
+        paths.flat_map(|path| Link::all(&path.own, &path.issuers))
     }
 }

@@ -5,7 +5,8 @@
 //! any of its certificates. Every other path goes through the checks of a login again.
 
 use super::{
-    Certificate, CertificateError, Crl, KEY_HASH_LEN, RevocationData,
+    Certificate, CertificateError, CertificateRef, CertificateStatus, Crl, IssuerSerial,
+    KEY_HASH_LEN, RevocationData, Statuses, key_hash,
     signed::contents,
     usage,
     verification::{check_certificate, revocation_sources},
@@ -30,6 +31,9 @@ pub struct Signer {
     /// The connections that refused the peer for a reason which this data does not show, such as a
     /// revocation status that was unknown.
     pub(crate) passed_over: Vec<String>,
+    /// The key, if it is from DNS. Since format 3.
+    #[serde(default)]
+    pub(crate) dns_key: Option<Fingerprint>,
 }
 
 /// The source of a signer's key.
@@ -62,13 +66,31 @@ pub struct PeerChain {
     pub(crate) is_revocable: bool,
 }
 
-/// The CRLs that a member has available.
+/// The revocation data that a member has available.
 #[derive(Clone, Debug, Default)]
 pub struct KnownCrls {
     /// The CRLs from [`Policy::held_crls`].
     pub held: Vec<Arc<Crl>>,
     /// The CRLs that the member has fetched, by URI, regardless of age.
     pub fetched: BTreeMap<String, Vec<Arc<Crl>>>,
+    /// What the cluster has found out about single certificates.
+    pub statuses: Statuses,
+}
+
+impl KnownCrls {
+    /// The policy's CRLs, those from these URIs, and the delta CRLs of both.
+    pub(crate) fn at(&self, is_named: impl Fn(&String) -> bool) -> Vec<&Crl> {
+        let named = self.fetched.iter().filter(|(uri, _)| is_named(uri));
+        let complete = self.held.iter().chain(named.flat_map(|(_, lists)| lists));
+        let delta_uris = complete.clone().flat_map(|crl| crl.delta_uris());
+        let deltas = delta_uris.filter_map(|uri| self.fetched.get(uri)).flatten();
+        complete.chain(deltas).map(|crl| &**crl).collect()
+    }
+
+    /// The statements about these certificates.
+    pub(crate) fn about(&self, all: &[CertificateRef]) -> Vec<CertificateStatus> {
+        all.iter().flat_map(|c| self.statuses.about(*c)).collect()
+    }
 }
 
 /// The inputs by which a signer is checked again.
@@ -117,8 +139,8 @@ impl Signer {
     }
 
     /// Checks the signer against a connection's settings for a round. An expired certificate or an
-    /// unknown revocation status is not an error here: neither the passing of time nor a server
-    /// outage may close a tunnel (invariant 10).
+    /// unknown revocation status is not an error here: neither a wrong calendar nor a server outage
+    /// may close a tunnel (invariant 10). The SA has a deadline for the former.
     ///
     /// # Errors
     /// If the connection would refuse the signer.
@@ -191,6 +213,32 @@ impl PeerChain {
         }
     }
 
+    /// Whether a CA vouches for the peer's certificate, which is otherwise trusted itself.
+    pub(crate) fn has_issuer(&self) -> bool {
+        self.anchor.is_some()
+    }
+
+    /// The certificates that an issuer can revoke.
+    pub(crate) fn revocable(&self) -> Vec<CertificateRef> {
+        let Some((anchor, _)) = self.anchor else {
+            return Vec::new();
+        };
+        let heads = Vec::from_iter(self.certificates.iter().filter_map(|der| Head::of(der)));
+        let issuer_keys = heads.iter().skip(1).map(|head| key_hash(head.spki));
+        let named = |(head, issuer_key): (&Head<'_>, _)| CertificateRef {
+            name: IssuerSerial::new(head.issuer, head.serial),
+            issuer_key,
+        };
+        let links = heads.iter().zip(issuer_keys.chain([anchor]));
+        links.map(named).collect()
+    }
+
+    /// The names under which CRLs would list the certificates.
+    pub(crate) fn serials(&self) -> impl Iterator<Item = IssuerSerial> {
+        let heads = self.certificates.iter().filter_map(|der| Head::of(der));
+        heads.map(|head| IssuerSerial::new(head.issuer, head.serial))
+    }
+
     /// Whether a CA is the path's trust anchor, with exactly the certificate that the path was
     /// validated with.
     pub(super) fn ends_at(&self, authority: &Authority) -> bool {
@@ -226,7 +274,14 @@ impl PeerChain {
             .iter()
             .chain(trust.crls.fetched.values().flatten());
         let is_listed = crls.any(|crl| heads.iter().any(|h| crl.lists(h.issuer, h.serial)));
-        (!goes_on && !is_listed).then_some(true)
+        let is_reported = || {
+            trust
+                .crls
+                .about(&self.revocable())
+                .iter()
+                .any(|s| s.revoked)
+        };
+        (!goes_on && !is_listed && !is_reported()).then_some(true)
     }
 
     /// Validates the certificates as a login does.
@@ -244,12 +299,10 @@ impl PeerChain {
         let is_named = |uri: &String| {
             self.crl_uris.contains(uri) || authorities().any(|a| a.crl_uris.contains(uri))
         };
-        let fetched = crls.fetched.iter().filter(|(uri, _)| is_named(uri));
-        let lists = crls.held.iter().chain(fetched.flat_map(|(_, lists)| lists));
-        let lists: Vec<&Crl> = lists.map(|crl| &**crl).collect();
         let known = RevocationData {
-            crls: &lists,
-            answers: &[],
+            crls: &crls.at(is_named),
+            outdated: &[],
+            answers: &crls.about(&self.revocable()),
         };
         let revocation = Some((known, RevocationPolicy::Relaxed));
         let at = now.min(self.not_after).max(own.not_before);
@@ -263,7 +316,7 @@ impl PeerChain {
 
 impl Policy {
     /// The CAs of the policy and those that its connections name, some of them more than once.
-    fn all_authorities(&self) -> impl Iterator<Item = &Authority> {
+    pub fn all_authorities(&self) -> impl Iterator<Item = &Authority> {
         let auths = self
             .connections
             .representatives()

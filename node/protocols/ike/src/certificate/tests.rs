@@ -1,11 +1,8 @@
+mod deltas;
 mod revocation;
 mod usage;
 
-use super::{
-    ocsp::{OcspQuery, OcspStatus},
-    testing::*,
-    *,
-};
+use super::{ocsp::OcspQuery, testing::*, *};
 use crate::{
     policy::{Policy, RemoteAuth, RevocationPolicy},
     signature::PeerSignature,
@@ -29,7 +26,7 @@ struct Case {
     policy: Policy,
     now: UnixMillis,
     crls: Option<Vec<Crl>>,
-    answers: Vec<OcspStatus>,
+    answers: Vec<CertificateStatus>,
 }
 
 impl Case {
@@ -88,10 +85,10 @@ impl Case {
     fn run(&self) -> Result<Certificate, CertificateError> {
         let question = self.question();
         let crls = self.crls.as_ref().map(|c| c.iter().collect::<Vec<_>>());
-        let answers: Vec<&OcspStatus> = self.answers.iter().collect();
         let known = crls.as_ref().map(|crls| RevocationData {
             crls,
-            answers: &answers,
+            outdated: &[],
+            answers: &self.answers,
         });
         let verified = question.run(&self.policy, self.now, known)?;
         assert_eq!(verified.connection, "c");

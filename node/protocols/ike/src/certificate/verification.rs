@@ -5,9 +5,10 @@
 //! nothing else.
 
 use super::{
-    Certificate, CertificateError, KnownCrls, MAX_CERTIFICATES, PeerChain, Signer, Trust,
-    ocsp::{CertificateId, OcspQuery},
-    path::{self, PathParams, RevocationData},
+    Certificate, CertificateError, CertificateRef, KnownCrls, MAX_CERTIFICATES, PeerChain,
+    RevocationData, Signer, Trust,
+    ocsp::OcspQuery,
+    path::{self, PathParams},
     signer::SignerKey,
     usage,
 };
@@ -124,7 +125,10 @@ pub struct VerifiedIdentity {
 
 /// The key that verifies a peer's signature.
 enum Accepted {
-    Uncertified(SignerKey),
+    /// A key that the connection lists.
+    Listed(Fingerprint),
+    /// A key in DNS.
+    Published(Fingerprint),
     /// The key of this certificate, which has these issuers.
     Certified(Box<Certificate>, Vec<Certificate>),
 }
@@ -139,7 +143,7 @@ pub struct RevocationSources {
     /// The CRLs that the policy holds. They apply regardless of OCSP responses.
     pub held_crls: Vec<Arc<Vec<u8>>>,
     /// The certificates whose status is needed.
-    pub certificates: Vec<CertificateId>,
+    pub certificates: Vec<CertificateRef>,
 }
 
 impl RevocationSources {
@@ -210,7 +214,7 @@ impl Verification {
             let found = match self.key_query(policy, connection) {
                 Some(query) => {
                     let found = self.by_dns_key(wanted, query, published);
-                    found.map(|()| Accepted::Uncertified(SignerKey::Dns))
+                    found.map(Accepted::Published)
                 }
                 None => self.verify_against(wanted, policy, now, known),
             };
@@ -238,8 +242,13 @@ impl Verification {
         policy: &Policy,
         now: UnixMillis,
     ) -> VerifiedIdentity {
+        let mut dns_key = None;
         let (key, certificate, issuers) = match accepted {
-            Accepted::Uncertified(key) => (key, None, Vec::new()),
+            Accepted::Listed(key) => (SignerKey::Raw(key), None, Vec::new()),
+            Accepted::Published(key) => {
+                dns_key = Some(key);
+                (SignerKey::Dns, None, Vec::new())
+            }
             Accepted::Certified(own, issuers) => {
                 let chain = PeerChain::new((&own, &issuers), (connection, self.round), policy);
                 (SignerKey::Certified(chain), Some(*own), issuers)
@@ -249,6 +258,7 @@ impl Verification {
             schemes: self.signed.schemes().to_vec(),
             key,
             passed_over: Vec::new(),
+            dns_key,
         };
         let crls = &KnownCrls::default();
         let trust = Trust { policy, crls, now };
@@ -291,7 +301,7 @@ impl Verification {
         if !raw_keys.is_empty() {
             let found = self.by_raw_key(raw_keys, constraint);
             if found.is_ok() || !wanted.takes_certificates(policy) {
-                return found.map(|key| Accepted::Uncertified(SignerKey::Raw(key)));
+                return found.map(Accepted::Listed);
             }
         }
         let certificate = self.certificate(pinned)?;
@@ -358,7 +368,7 @@ impl Verification {
         wanted: &RemoteAuth,
         query: Result<KeyQuery, DnsKeyError>,
         published: &[(KeyQuery, KeyAnswer)],
-    ) -> Result<(), CertificateError> {
+    ) -> Result<Fingerprint, CertificateError> {
         let constraint = match wanted {
             RemoteAuth::Pubkey { constraint, .. } if self.signed.is_allowed(constraint) => {
                 constraint
@@ -370,10 +380,9 @@ impl Verification {
             answer.map_or(Err(DnsKeyError::Busy), |(_, answer)| answer.clone())
         });
         let signs = |key: &Vec<u8>| self.signed.verify(key, &self.octets, constraint).is_some();
-        match keys.map_err(CertificateError::Dns)?.iter().any(signs) {
-            true => Ok(()),
-            false => Err(CertificateError::Dns(DnsKeyError::OtherKey)),
-        }
+        let key = keys.map_err(CertificateError::Dns)?.into_iter().find(signs);
+        let key = key.ok_or(CertificateError::Dns(DnsKeyError::OtherKey))?;
+        Ok(Fingerprint::of(&key))
     }
 
     /// The certificate to verify: the one the peer sent, or else the pinned one that matches its
@@ -472,18 +481,16 @@ pub(super) fn revocation_sources(
             .filter_map(|a| a.crl.clone())
             .collect(),
         certificates: links()
-            .filter_map(|(certificate, issuer)| CertificateId::of(certificate, issuer))
+            .map(|(certificate, issuer)| CertificateRef::of(certificate, issuer))
             .collect(),
     };
     let none = sources.held_crls.is_empty()
         && sources.ocsp_queries.is_empty()
         && sources.crl_uris.is_empty();
-    let is_required = match revocation {
-        RevocationPolicy::Strict => true,
-        RevocationPolicy::IfUri => links().any(|(issued, _)| issued.names_status_source),
-        RevocationPolicy::Relaxed => false,
-    };
-    (!none || is_required).then_some(sources)
+    // A source that we cannot use is reported, also where the policy goes without it.
+    let is_wanted = *revocation == RevocationPolicy::Strict
+        || links().any(|(issued, _)| issued.names_status_source);
+    (!none || is_wanted).then_some(sources)
 }
 
 /// Collects CRL URIs: those configured for the chain's CAs, those in its certificates, then those

@@ -136,6 +136,13 @@ impl Policy {
     }
 }
 
+impl Quota {
+    /// The rate and the volume, in the order in which they rank quotas.
+    pub fn limits(&self) -> [u64; 2] {
+        [self.rate, self.monthly_volume].map(|limit| limit.unwrap_or(u64::MAX))
+    }
+}
+
 impl Audience {
     /// Whether the names and groups are those that this source gives.
     pub fn trusts(&self, source: &Source) -> bool {
@@ -251,8 +258,7 @@ impl AccessPolicy {
                 Inclusion::Group(_) => Inclusion::Group(""),
                 other => other,
             };
-            let limits = [quota.rate, quota.monthly_volume].map(|n| n.unwrap_or(u64::MAX));
-            Some(((inclusion, limits), quota))
+            Some(((inclusion, quota.limits()), quota))
         });
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, quota)| quota)
     }

@@ -158,10 +158,11 @@ pub enum RemoteAuth {
 pub enum RevocationPolicy {
     /// Require a current, unrevoked status for every certificate in the chain.
     Strict,
-    /// Require a status only for certificates that contain a CRL or OCSP URI.
+    /// Require a status only for certificates that name a source of it. The last one counts for
+    /// the [grace](crate::certificate::STATUS_GRACE).
+    #[default]
     IfUri,
     /// Reject only certificates known to be revoked.
-    #[default]
     Relaxed,
 }
 

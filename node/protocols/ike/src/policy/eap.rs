@@ -106,6 +106,26 @@ impl RemoteAuth {
         }
     }
 
+    /// The revocation policy, if the peer has certificates.
+    pub fn revocation(&self) -> Option<super::RevocationPolicy> {
+        match self.certificates() {
+            Self::Pubkey { revocation, .. } => Some(*revocation),
+            Self::Psk | Self::Eap(_) => None,
+        }
+    }
+
+    /// The same, to be changed.
+    pub fn revocation_mut(&mut self) -> Option<&mut super::RevocationPolicy> {
+        match self {
+            Self::Pubkey { revocation, .. } => Some(revocation),
+            Self::Eap(eap) => match &mut eap.server {
+                EapServer::Local { trust, .. } => trust.as_mut()?.revocation_mut(),
+                EapServer::Radius(_) => None,
+            },
+            Self::Psk => None,
+        }
+    }
+
     /// Whether an identity denotes the same peer under both settings.
     pub fn has_trust_of(&self, other: &Self) -> bool {
         let servers = self.eap().zip(other.eap());

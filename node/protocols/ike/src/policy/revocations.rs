@@ -13,7 +13,7 @@ impl Authority {
         (&self.subject, self.key_hash) == (&other.subject, other.key_hash)
     }
 
-    fn parsed_crl(&self) -> Option<Crl> {
+    pub(crate) fn parsed_crl(&self) -> Option<Crl> {
         Crl::parse(self.crl.as_ref()?).ok()
     }
 

@@ -70,13 +70,21 @@ impl ChildRecord {
 }
 
 impl Established {
-    /// The end of the IKE SA: its deadline, or else the end of its lifetime.
+    /// The IKE SA's deadline, or the end of the peer's certificates if that comes first.
+    pub(crate) fn decided_end(&self) -> Option<Deadline> {
+        earlier(
+            self.deadline,
+            self.basis.as_ref().and_then(|basis| basis.end()),
+        )
+    }
+
+    /// The end of the IKE SA: the one that is decided, or else the end of its lifetime.
     pub fn end(&self) -> Option<Deadline> {
         let expiry = |at| match self.replaced_by {
             Some(_) => Deadline::after_delete(at + REPLACED_LINGER, CloseReason::Rekeyed),
             None => Deadline::after_delete(at, CloseReason::Expired),
         };
-        earlier(self.deadline, self.expires_at.map(expiry))
+        earlier(self.decided_end(), self.expires_at.map(expiry))
     }
 
     /// The time at which the packets of one of its Child SAs stop, if there is one.

@@ -27,6 +27,9 @@ pub struct Established {
     pub login: Option<Box<Login>>,
     /// The credentials that the peer has proved. Unchanged by rekeys.
     pub proof: Arc<Proof>,
+    /// What else the SA rests on; `None` for keys alone. Since format 3.
+    #[serde(default)]
+    pub basis: Option<Box<super::Basis>>,
     /// Whether the peer sent INITIAL_CONTACT when it authenticated (RFC 7296 §2.4).
     pub initial_contact: bool,
     /// The time when both ends were authenticated; an IKE rekey does not change it.

@@ -1,7 +1,7 @@
 //! A peer's identity as proved by EAP, and the authorization granted for it.
 
 use super::{AnyPhase, Record};
-use crate::identity::Identity;
+use crate::{identity::Identity, policy::User};
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -48,6 +48,18 @@ impl Login {
     pub(crate) fn has_lost_device(&self, owner_of: impl Fn(&str) -> Option<String>) -> bool {
         let device = self.enrolled_device();
         device.is_some_and(|name| owner_of(name).as_ref() != Some(&self.user))
+    }
+
+    /// Whether the login was made with the password that its user's entry has now.
+    pub(crate) fn has_password_of(&self, entry: &User) -> bool {
+        // The login has a copy of all else that its digest covers.
+        let at_login = User {
+            nt_hash: entry.nt_hash.clone(),
+            groups: self.grant.groups.clone(),
+            addresses: self.grant.addresses.clone(),
+            disabled: false,
+        };
+        self.account == Some(at_login.digest())
     }
 
     /// The inverse of [`Self::identity_of_enrolled`].

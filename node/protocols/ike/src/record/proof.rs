@@ -128,6 +128,22 @@ impl Proof {
         })
     }
 
+    /// The peer's keys from DNS, each with its credential.
+    pub(crate) fn dns_keys(&self) -> impl Iterator<Item = (&ProvenCredential, Fingerprint)> {
+        self.credentials.iter().filter_map(|c| match &c.evidence {
+            Evidence::Signature(signer) => Some((c, signer.dns_key?)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn forget_dns_keys(&mut self) {
+        for credential in &mut *self.credentials {
+            if let Evidence::Signature(signer) = &mut credential.evidence {
+                signer.dns_key = None;
+            }
+        }
+    }
+
     /// The CRL URIs that the peer's certificates name.
     pub fn crl_uris(&self) -> impl Iterator<Item = &String> {
         self.chains().flat_map(|(_, chain)| &chain.crl_uris)

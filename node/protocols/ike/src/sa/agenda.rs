@@ -185,7 +185,7 @@ fn requests<P>(
     if let Some(purpose) = super::mobike::wanted(e, &record.path, runtime) {
         due.push((UnixMillis(0), AgendaItem::Mobike(purpose)));
     }
-    let decided = e.deadline.and_then(Deadline::delete_at);
+    let decided = e.decided_end().and_then(Deadline::delete_at);
     let checked = runtime.rekey.evidence.delete_not_before();
     let expiry = e
         .expires_at

@@ -7,13 +7,14 @@
 //! IKE SA.
 
 use super::{
-    Effect, IkeEvent, SaCommand,
+    Effect, Failure, IkeEvent, SaCommand,
     child::MAX_CHILDREN,
     context::{EstablishedContext, StepContext},
     per_cpu,
     runtime::RetransmitState,
 };
 use crate::{
+    certificate::CertificateError,
     record::{
         ChildRecord, CloseReason, Deadline, PendingRequest, REPLACED_LINGER, RequestKind,
         RequestScope,
@@ -146,6 +147,7 @@ impl EstablishedContext<'_, '_> {
         if self.is_closed() {
             return;
         }
+        self.notice_expiry();
         if let Some(end) = self.record.phase.end().filter(is_over) {
             return self.close_at(end);
         }
@@ -162,6 +164,29 @@ impl EstablishedContext<'_, '_> {
             }
             self.commit();
         }
+    }
+
+    /// Reports that the peer's certificates have expired, and makes that the deadline. An IKE SA
+    /// that is to replace this one has certificates of its own, and does not inherit it.
+    fn notice_expiry(&mut self) {
+        let e = &mut self.record.phase;
+        let end = e.decided_end();
+        let is_due = end.and_then(Deadline::delete_at) <= Some(self.env.now);
+        if end == e.deadline || !is_due {
+            return;
+        }
+        e.deadline = end;
+        if e.replaced_by.is_none() {
+            let id = e.remote_id.clone();
+            let error = Box::new(CertificateError::Expired);
+            self.fail(Failure::Certificate {
+                id,
+                error,
+                presented: None,
+            });
+        }
+        self.end_resumption();
+        self.commit();
     }
 
     /// Closes the IKE SA at its deadline, and leaves its Delete to the tombstone.

@@ -273,7 +273,7 @@ impl Failure {
         match self {
             Self::NoAddress(_) | Self::OwnAddressInUse { .. } => true,
             Self::Signing | Self::NotIssued(_) | Self::Unconfigured(_) => true,
-            Self::Certificate { error, .. } => **error == CertificateError::RevocationUnknown,
+            Self::Certificate { error, .. } => error.is_status_unknown(),
             _ => false,
         }
     }

@@ -77,12 +77,15 @@ pub(super) fn time_to_ask<P>(
     record: &Record<P>,
     c: &Connection,
 ) -> Option<UnixMillis> {
-    if e.initiated || c.reauth_time.is_zero() {
+    if e.initiated {
         return None;
     }
     // The upper half of an SPI for IKE is random.
     let random = u32::try_from(record.id.0 >> 32).unwrap_or(u32::MAX);
-    let due = e.authenticated + subtract_jitter(c.reauth_time, c.rand_time, random);
+    let scheduled = (!c.reauth_time.is_zero())
+        .then(|| e.authenticated + subtract_jitter(c.reauth_time, c.rand_time, random));
+    let renew_at = e.basis.as_ref().and_then(|basis| basis.renew_at);
+    let due = scheduled.into_iter().chain(renew_at).min()?;
     Some(e.reauth_at.map_or(due, |again| again.max(due)))
 }
 

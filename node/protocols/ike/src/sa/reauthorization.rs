@@ -2,9 +2,9 @@
 //! credentials that it has [proved](Proof) (invariant 11).
 //!
 //! The rules are those of IKE_AUTH, with these exceptions, for which a tunnel that works is not
-//! ended (invariant 10): our own identity and credentials, the proposals of the SA's connection, a
-//! user's new password, the end of a certificate's validity, and an unknown revocation status. The
-//! algorithm profile is no exception.
+//! ended (invariant 10): our own identity and credentials, the proposals of the SA's connection, and
+//! an unknown revocation status. The algorithm profile is no exception. The end of a certificate's
+//! validity is not judged either: it is a [deadline](crate::record::Basis) from the login on.
 
 use super::{
     auth::{allows, own_id::own_identity, ppk, transcript},
@@ -69,6 +69,9 @@ pub enum Withdrawal {
         "the user was removed, disabled or suspended, has no password any more, or must sign in at the portal"
     )]
     User,
+    /// The user has another password than at the login.
+    #[error("the user's password was changed")]
+    Password,
     /// The device of the portal that has logged in was removed.
     #[error("the device was removed")]
     Device,
@@ -140,6 +143,11 @@ impl Judge {
     /// The CRL URIs that the policy names.
     pub fn crl_uris(&self) -> &BTreeSet<String> {
         &self.crl_uris
+    }
+
+    /// The revocation data that SAs are checked against.
+    pub fn crls(&self) -> &KnownCrls {
+        &self.crls
     }
 
     /// The SAs of a record that must end: none, the IKE SA, or some of its Child SAs. `now` is the
@@ -262,6 +270,11 @@ fn present_login(sa: &Established, users: Users<'_>) -> Result<Option<Login>, Wi
     let has_password = entry.nt_hash.is_some() || login.enrolled_device().is_some();
     if evidence == Some(&Evidence::Password) && !has_password {
         return Err(Withdrawal::User);
+    }
+    let by_own_password = sa.basis.as_ref().is_some_and(|basis| basis.has_password)
+        && login.enrolled_device().is_none();
+    if by_own_password && !login.has_password_of(&entry) {
+        return Err(Withdrawal::Password);
     }
     (login.grant.groups, login.grant.addresses) = (entry.groups, entry.addresses);
     Ok(Some(login))

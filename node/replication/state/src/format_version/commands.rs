@@ -86,7 +86,11 @@ impl Command {
             | Self::NoteBackup { .. }
             | Self::DeclareCompromise { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
-            Self::BeginKeyRotation | Self::RecordBackup(_) => FormatVersion::THIRD,
+            Self::BeginKeyRotation
+            | Self::RecordBackup(_)
+            | Self::NoteStatuses(_)
+            | Self::NoteCrl(_)
+            | Self::NoteMaker(..) => FormatVersion::THIRD,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::ChangePolicy(part) if part.keeps_trial() => FormatVersion::THIRD,
             Self::ChangePolicy(part) => part.patch.version(),

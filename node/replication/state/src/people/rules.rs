@@ -65,7 +65,7 @@ impl RuleCompiler {
             return None;
         }
         let former = std::mem::replace(&mut self.policy, Arc::clone(state.policy()));
-        if is_current && former.other_tables() == self.policy.other_tables() {
+        if is_current && former.has_other_tables_of(&self.policy) {
             let changed = former.connections.difference(&self.policy.connections);
             let names = BTreeSet::from_iter(changed.entries().map(|c| c.name.clone()));
             self.lists

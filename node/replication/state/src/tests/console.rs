@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 const UNTIL: u64 = 10_000;
 const ENDED: Outcome = Outcome::Refused(Refusal::ConsoleSessionEnded);
 
-fn digest(id: usize) -> [u8; 32] {
+pub(super) fn digest(id: usize) -> [u8; 32] {
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&(id as u64).to_be_bytes());
     digest
 }
 
-fn session(id: usize, kind: ConsoleSessionKind, name: &str) -> ConsoleSession {
+pub(super) fn session(id: usize, kind: ConsoleSessionKind, name: &str) -> ConsoleSession {
     ConsoleSession {
         kind,
         name: name.into(),
@@ -37,7 +37,7 @@ fn session(id: usize, kind: ConsoleSessionKind, name: &str) -> ConsoleSession {
     }
 }
 
-fn add(new: ConsoleSession, source: Option<usize>) -> Command {
+pub(super) fn add(new: ConsoleSession, source: Option<usize>) -> Command {
     let source = source.map(digest);
     Command::ChangeConsole(Box::new(ConsoleSessionCommand::Add { new, source }))
 }

@@ -348,6 +348,9 @@ fn third_history() -> Vec<Entry> {
         vec![
             Command::BeginKeyRotation,
             Command::RecordBackup(Box::new(backup)),
+            Command::NoteStatuses(vec![revocations::revocation()]),
+            revocations::crl("http://ca/", 1, 1),
+            Command::NoteMaker([1; 32], Box::default()),
         ],
     ];
     vec![Entry {
@@ -552,9 +555,12 @@ fn each_command_is_in_a_history() {
         Command::DeclareCompromise(_) => 68,
         Command::BeginKeyRotation => 69,
         Command::RecordBackup(_) => 70,
+        Command::NoteStatuses(_) => 71,
+        Command::NoteCrl(_) => 72,
+        Command::NoteMaker(..) => 73,
     };
     let entries = [history(), second_format::history(), third_history()].concat();
     let commands = entries.iter().flat_map(|entry| &entry.commands);
     let seen = std::collections::BTreeSet::from_iter(commands.map(known));
-    assert_eq!(seen, (0..71).collect());
+    assert_eq!(seen, (0..74).collect());
 }

@@ -25,6 +25,7 @@ pub(crate) struct Effects {
     sas: Vec<Arc<Record>>,
     pub(crate) losses: Vec<SaLoss>,
     others: Vec<PolicyEffect>,
+    without_status: Option<String>,
 }
 
 impl Effects {
@@ -38,6 +39,7 @@ impl Effects {
         let mut others = people::effects(state, (before, after), &sas, now);
         others.extend(networks::effects(before, after));
         Self {
+            without_status: tunnels::without_status((before, after), &sas, &crls, now),
             losses: tunnels::losses(state, (before, after), &sas, crls, now),
             sas,
             others,
@@ -54,6 +56,7 @@ impl Effects {
         let stranded =
             tunnels::count_stranded(&mut review.changes, before, &review.after, &self.sas);
         review.warnings.extend(stranded);
+        review.warnings.extend(self.without_status);
     }
 }
 
@@ -80,15 +83,21 @@ fn effect(
     all: &BTreeSet<impl Display>,
     sentence: impl FnOnce(&str) -> String,
 ) -> Option<PolicyEffect> {
-    let subjects = Vec::from_iter(all.iter().take(MAX_SUBJECTS).map(ToString::to_string));
-    let list = match all.len() - subjects.len() {
-        0 => subjects.join(", "),
-        more => format!("{} and {more} more", subjects.join(", ")),
-    };
+    let (subjects, list) = listed(all, MAX_SUBJECTS);
     (!all.is_empty()).then(|| PolicyEffect {
         kind: kind.into(),
         count: all.len() as u64,
         subjects,
         text: sentence(&list),
     })
+}
+
+/// The first of some names, and a text with those that counts the others.
+fn listed(all: &BTreeSet<impl Display>, most: usize) -> (Vec<String>, String) {
+    let first = Vec::from_iter(all.iter().take(most).map(ToString::to_string));
+    let text = match all.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    };
+    (first, text)
 }

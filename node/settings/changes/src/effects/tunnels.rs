@@ -4,13 +4,13 @@ use crate::{ReadState, read::PIECE};
 use evergate_config::{PolicyTable, changes::TableChange};
 use evergate_ike::{
     certificate::KnownCrls,
-    policy::{Policy, User},
+    policy::{Connection, Policy, RemoteAuth, User},
     record::{AnyPhase, Record},
     sa::{Judge, Loss, Withdrawal, labels_affected},
 };
 use evergate_model::UnixMillis;
 use evergate_proto::admin::LostAccess;
-use std::{fmt::Display, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 evergate_catalog::limits! {
     /// SAs that a change of policy lists as losing their access. Bounds the response; the others
@@ -76,6 +76,39 @@ pub(super) fn losses(
         }));
     }
     all
+}
+
+/// Warns of the peers among these SAs whose next login a stricter `revocation` would refuse. Their
+/// tunnels stay, so they are no losses.
+pub(super) fn without_status(
+    (before, after): (&Policy, &Policy),
+    sas: &[Arc<Record>],
+    crls: &KnownCrls,
+    now: UnixMillis,
+) -> Option<String> {
+    let demands = |policy: &Policy, name: &str| {
+        let rounds = policy
+            .connection(name)
+            .into_iter()
+            .flat_map(Connection::remote_auths);
+        Vec::from_iter(rounds.map(RemoteAuth::revocation))
+    };
+    let is_refused = |sa: &&Arc<Record>| {
+        demands(before, &sa.connection) != demands(after, &sa.connection)
+            && sa.lacks_status(after, crls, now)
+    };
+    let peers = sas
+        .iter()
+        .filter(is_refused)
+        .filter_map(|sa| sa.identities());
+    let peers = BTreeSet::from_iter(peers.map(|(_, peer)| peer.to_string()));
+    (!peers.is_empty()).then(|| {
+        format!(
+            "warning: the next login is refused for {}: the revocation status is unknown; add the \
+             CRL's address to crl_uris of the authority. Tunnels that are up stay",
+            super::listed(&peers, MAX_LOSSES).1
+        )
+    })
 }
 
 /// A function that gives the losses of a record under a policy.

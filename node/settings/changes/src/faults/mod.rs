@@ -1,10 +1,11 @@
-//! Faults of a policy: entries that are valid one by one, but would misdeliver packets or do
-//! nothing.
+//! Faults of a policy: entries that are valid one by one, but would misdeliver packets, do
+//! nothing, or reward the loss of a group.
 //!
 //! A stored policy may have such faults and goes on working. Only a change that adds one is
 //! refused, so each search compares two versions, and looks only at what differs.
 
 mod addresses;
+mod groups;
 mod networks;
 mod rules;
 
@@ -69,6 +70,7 @@ impl Fault {
 pub fn added_faults(before: &Policy, after: &Policy) -> Vec<Fault> {
     let all = networks::added(before, after)
         .chain(rules::added(before, after))
+        .chain(groups::added(before, after))
         .chain(addresses::added(before, after));
     all.take(MAX_FAULTS).collect()
 }

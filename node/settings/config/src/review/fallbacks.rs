@@ -2,11 +2,7 @@
 //! with more networks. The cluster suspends such a local user. It cannot suspend peers of which it
 //! has no list.
 
-use super::{
-    Concern,
-    connections::{contain, contains_id},
-};
-use crate::Severity;
+use super::connections::{contain, contains_id};
 use evergate_ike::{
     identity::IdPattern,
     policy::{Connection, EapServer, Policy},
@@ -37,26 +33,15 @@ fn fallbacks<'a>(policy: &'a Policy, lost: &'a Connection) -> impl Iterator<Item
     rivals.filter(|next| widens(lost, next) && all.precedes(&lost.name, &next.name))
 }
 
-/// Groups that a RADIUS server assigns are taken away there, unseen by the cluster.
-pub(super) fn review(policy: &Policy) -> Vec<Concern> {
-    let mut all = Vec::new();
-    for connection in policy.connections.logins() {
+/// The connections for groups of a RADIUS server, each with a later one that gives other networks
+/// to a user who loses the group. That happens at the server, unseen by the cluster.
+pub fn radius_fallbacks(policy: &Policy) -> impl Iterator<Item = (&Connection, &Connection)> {
+    let has_radius_groups = |connection: &&Connection| {
         let server = connection.remote_eap().map(|eap| &eap.server);
-        if matches!(server, Some(EapServer::Radius(_)))
-            && !groups(connection).is_empty()
-            && let Some(next) = fallbacks(policy, connection).next()
-        {
-            let name = &connection.name;
-            let next = &next.name;
-            let text = format!(
-                "connection {name:?} confines groups of a RADIUS server, but a user who loses \
-                 the group there gets connection {next:?} with other networks: give that \
-                 connection remote.groups too"
-            );
-            all.push(Concern::new(Severity::Warning, "connection", name, text));
-        }
-    }
-    all
+        matches!(server, Some(EapServer::Radius(_))) && !groups(connection).is_empty()
+    };
+    let confining = policy.connections.logins().filter(has_radius_groups);
+    confining.filter_map(|lost| Some((lost, fallbacks(policy, lost).next()?)))
 }
 
 /// Warnings about the connections that a change removes, or takes a group, identities or the access
@@ -111,7 +96,7 @@ mod tests {
         let general = connection("all", "", "10.1.0.0/16");
         for (network, warnings) in [("10.1.3.0/24", 1), ("10.0.0.0/8", 0)] {
             let both = policy(&(connection("some", ", groups = ['g']", network) + &general));
-            assert_eq!(review(&both).len(), warnings);
+            assert_eq!(radius_fallbacks(&both).count(), warnings);
             assert_eq!(widenings(&both, &policy(&general)).len(), warnings);
             let one = connection("some", ", groups = ['g'], eap_id = 'carol'", network) + &general;
             assert_eq!(widenings(&both, &policy(&one)).len(), warnings);

@@ -17,7 +17,7 @@ mod secrets;
 pub use access::confinements;
 pub use certificates::{age, renewal_overdue};
 pub use connections::shadowing;
-pub use fallbacks::widenings;
+pub use fallbacks::{radius_fallbacks, widenings};
 
 use crate::{Config, Problem, Severity, TableRef};
 use evergate_ike::policy::Policy;
@@ -49,7 +49,6 @@ impl Concern {
 pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     let mut all = secrets::review(policy);
     all.extend(connections::review(policy));
-    all.extend(fallbacks::review(policy));
     all.extend(identities::review(policy));
     all.extend(masquerading::review(policy));
     all.extend(radius::review(policy));

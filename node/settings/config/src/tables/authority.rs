@@ -8,7 +8,7 @@ use crate::{
     validator::Validator,
 };
 use evergate_ike::{
-    certificate::{Certificate, Crl},
+    certificate::{Certificate, Crl, is_http},
     identity::Identity,
     policy::Authority,
 };
@@ -27,12 +27,11 @@ table! {
         /// so every member has it, and always counts; apply the file again to renew it. An
         /// intermediate CA needs a table of its own for its CRL.
         crl: Option<Spanned<PathBuf>>,
-        /// CRL locations for this or other CAs, in addition to those in certificates: `"http://…"`.
-        /// Only the own file of a standalone member may also name `"file:/…"`; a cluster refuses
-        /// that, since a path is not replicated. Of several CRLs in one file only the first is
-        /// read.
+        /// CRL locations for this or other CAs, in addition to those in certificates, by HTTP or
+        /// HTTPS. Only the own file of a standalone member may also name `"file:/…"`; a cluster
+        /// refuses that, since a path is not replicated. Each location has one CRL.
         crl_uris: Vec<CrlUri>,
-        /// OCSP responders (`"http://…"`) for certificates issued by this CA. They are queried
+        /// OCSP responders, by HTTP or HTTPS, for certificates issued by this CA. They are queried
         /// before those listed in certificates.
         ocsp_uris: Vec<OcspUri>,
     }
@@ -44,13 +43,14 @@ pub(crate) struct CrlUri(String);
 
 impl Textual for CrlUri {
     const SHAPE: Shape = Shape::Text(["URI", "URIs"]);
-    const EXPECTED: &'static str = "\"http://…\" or \"file:/…\" with an absolute path";
+    const EXPECTED: &'static str =
+        "\"http://…\", \"https://…\" or \"file:/…\" with an absolute path";
 
     fn parse(text: &str) -> Result<Self, String> {
         let file = text
             .strip_prefix("file:")
             .map(|p| p.strip_prefix("//").unwrap_or(p));
-        let good = text.starts_with("http://") || file.is_some_and(|path| path.starts_with('/'));
+        let good = is_http(text) || file.is_some_and(|path| path.starts_with('/'));
         good.then(|| Self(text.to_owned()))
             .ok_or_else(|| format!("{text:?} is not a CRL URI"))
     }
@@ -66,10 +66,10 @@ pub(crate) struct OcspUri(String);
 
 impl Textual for OcspUri {
     const SHAPE: Shape = Shape::Text(["URI", "URIs"]);
-    const EXPECTED: &'static str = "\"http://…\"";
+    const EXPECTED: &'static str = "\"http://…\" or \"https://…\"";
 
     fn parse(text: &str) -> Result<Self, String> {
-        let good = text.starts_with("http://");
+        let good = is_http(text);
         good.then(|| Self(text.to_owned()))
             .ok_or_else(|| format!("{text:?} is not an OCSP responder URI"))
     }
@@ -169,6 +169,9 @@ impl Validator<'_> {
             Ok(_) if has_several => {
                 "the file has several CRLs, expected an [authorities.NAME] table for each"
                     .to_owned()
+            }
+            Ok(crl) if crl.is_delta() => {
+                "it is a delta CRL, expected the complete one here, and the delta's address in crl_uris".to_owned()
             }
             Ok(crl) if authorities.iter().any(|a| crl.is_signed_by(&a.spki)) => {
                 return Some(RevocationList(crl, Arc::new(bytes)));
@@ -275,15 +278,27 @@ mod tests {
     }
 
     #[test]
-    fn a_default_that_outlasts_an_unreachable_list_is_pointed_out() {
-        let (dir, text) = with_uri("http://crl.test/ca.crl");
-        let warnings = |more: &str| {
+    fn a_new_connection_wants_a_status_and_a_relaxed_one_stays_so() {
+        use evergate_ike::policy::RevocationPolicy::{IfUri, Relaxed, Strict};
+        let (dir, text) = with_uri("https://crl.test/ca.crl");
+        let read = |more: &str| {
             let text = format!("{text}[connections.c.remote]\nauth = 'pubkey'\n{more}");
-            let all = crate::parse(&text, dir.path()).unwrap().warnings;
-            all.iter().filter(|w| w.message.contains("revo")).count()
+            crate::parse(&text, dir.path()).unwrap()
         };
-        assert_eq!(warnings(""), 1);
-        assert_eq!(warnings("revocation = 'relaxed'"), 0);
-        assert_eq!(warnings("revocation = 'strict'\ncerts = ['ca.pem']"), 1);
+        for (present, given, expected) in [
+            ("", "", IfUri),
+            ("revocation = 'strict'", "", IfUri),
+            ("revocation = 'relaxed'", "", Relaxed),
+            ("revocation = 'relaxed'", "revocation = 'ifuri'", IfUri),
+            ("revocation = 'relaxed'", "revocation = 'strict'", Strict),
+        ] {
+            let config = read(given);
+            let mut policy = config.policy.clone();
+            config.keep_unstated(&mut policy, &read(present).policy);
+            let revocation = policy.connections[0].auth.remote.revocation();
+            assert_eq!(revocation, Some(expected), "{present}, {given}");
+        }
+        let warnings = read("revocation = 'strict'\ncerts = ['ca.pem']").warnings;
+        assert!(warnings.iter().any(|w| w.message.contains("never checked")));
     }
 }

@@ -2,12 +2,11 @@
 
 use super::dataplane::{MAX_DEVICE_NAME, MTU, is_device};
 use crate::{
-    Config,
     exporter::Exporter,
     schema::{Named, numbers, table},
     validator::Validator,
 };
-use evergate_ike::policy::{Policy, TunnelInterface};
+use evergate_ike::policy::TunnelInterface;
 use evergate_model::InterfaceId;
 use ipnet::IpNet;
 use toml::Spanned;
@@ -71,7 +70,7 @@ impl Validator<'_> {
                 .exclusive
                 .unwrap_or(is_exclusive_by_default(&interface));
             if table.exclusive.is_none() {
-                self.unstated_exclusive.push(interface.name.clone());
+                self.unstated.exclusive.push(interface.name.clone());
             }
             if interface.exclusive && has_default_route(&interface) {
                 let what = "with exclusive, a default route would cut this host off from its own links, expected narrower networks";
@@ -123,23 +122,6 @@ fn has_default_route(interface: &TunnelInterface) -> bool {
 /// Which packets another table gets is up to the operator's rules.
 pub(crate) fn is_exclusive_by_default(interface: &TunnelInterface) -> bool {
     interface.table == MAIN_TABLE && !has_default_route(interface)
-}
-
-impl Config {
-    /// Leaves `exclusive` off where the `present` policy has it off, and this document does not
-    /// name it: the interface may have a private line beside it.
-    pub fn keep_exclusive(&self, policy: &mut Policy, present: &Policy) {
-        for interface in &mut policy.interfaces {
-            let was_open = |old: &TunnelInterface| {
-                old.name == interface.name && !old.exclusive && is_exclusive_by_default(old)
-            };
-            if self.unstated_exclusive.contains(&interface.name)
-                && present.interfaces.iter().any(was_open)
-            {
-                interface.exclusive = false;
-            }
-        }
-    }
 }
 
 /// Describes why two interfaces cannot both exist.
@@ -201,7 +183,7 @@ mod tests {
         ] {
             let config = read(given);
             let mut policy = config.policy.clone();
-            config.keep_exclusive(&mut policy, &read(present).policy);
+            config.keep_unstated(&mut policy, &read(present).policy);
             assert_eq!(policy.interfaces[0].exclusive, expected, "{present}");
         }
     }

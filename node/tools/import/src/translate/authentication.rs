@@ -216,6 +216,10 @@ fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>, logs_in:
     write_files(table, "certs", &certs);
     write_files(table, "pubkeys", &pubkeys);
     write_files(table, "cacerts", &cacerts);
+    // That is the source's default, and ours would refuse the peers whose CA cannot be asked.
+    if certs.is_empty() && pubkeys.is_empty() && round.get("revocation").is_none() {
+        table.text("revocation", "relaxed");
+    }
     copy_listed(round, table, Place::Round);
 }
 

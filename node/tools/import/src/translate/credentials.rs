@@ -218,7 +218,10 @@ pub(super) fn authorities(
         let mut table = Table::new("authorities", &names.like(&section.name), &section.origin);
         table.text("cacert", &file.path.to_string_lossy());
         table.list("crl_uris", crl_uris(&mut section, &mut crls));
-        table.list("ocsp_uris", uris(&mut section, "ocsp_uris", &["http://"]));
+        table.list(
+            "ocsp_uris",
+            uris(&mut section, "ocsp_uris", &["http://", "https://"]),
+        );
         if lacks_issuer(file, &files) {
             let why = "the issuer of this intermediate CA is not configured, so the CA is a trust \
                  anchor";
@@ -252,7 +255,7 @@ pub(super) fn authorities(
 /// The places of an authority's CRLs on the network. Its files are added to `paths`: as `crl`, they
 /// reach every member.
 fn crl_uris(section: &mut Section, paths: &mut Vec<PathBuf>) -> Vec<String> {
-    let mut all = uris(section, "crl_uris", &["http://", "file:/"]);
+    let mut all = uris(section, "crl_uris", &["http://", "https://", "file:/"]);
     for uri in all.extract_if(.., |uri| uri.starts_with("file:")) {
         let path = uri.trim_start_matches("file:");
         paths.push(path.strip_prefix("//").unwrap_or(path).into());

@@ -96,7 +96,7 @@ fn swanctls_directories_are_loaded() {
     assert!(by_tls.import.policy.contains("cacerts = ["));
     // With both, any certificate of the CA would be accepted.
     let pinned = with("certs = gw.pem\n cacerts = own.der");
-    assert_eq!(trust(&pinned), (0, 1, RevocationPolicy::Relaxed));
+    assert_eq!(trust(&pinned), (0, 1, RevocationPolicy::default()));
     pinned.notes(Changed, "no revocation list");
 }
 

@@ -210,6 +210,19 @@ impl Authenticator for Nobody {
         std::future::ready(Err(CertificateError::Missing)).boxed()
     }
 
+    fn recheck(
+        &self,
+        _: Arc<Policy>,
+        _: UnixMillis,
+        _: Arc<Record>,
+    ) -> BoxFuture<'static, Result<(), CertificateError>> {
+        std::future::ready(Ok(())).boxed()
+    }
+
+    fn reloads(&self) -> watch::Receiver<()> {
+        watch::Sender::default().subscribe()
+    }
+
     fn held_crls(
         &self,
         _: &Policy,

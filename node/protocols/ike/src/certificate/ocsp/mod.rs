@@ -4,7 +4,7 @@ mod asn1;
 #[cfg(test)]
 mod tests;
 
-use super::Certificate;
+use super::{Certificate, CertificateRef, CertificateStatus, StatusSource};
 use crate::signature::Scheme;
 use asn1::{
     BASIC, BasicResponse, CertId, CertStatus, NONCE, OcspRequest, OcspResponse, ResponderId,
@@ -75,8 +75,8 @@ pub enum OcspError {
 }
 
 /// An OCSP certificate identifier: hashes of the issuer's name and key, and the serial number.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct CertificateId {
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct CertificateId {
     issuer_name: Vec<u8>,
     issuer_key: Vec<u8>,
     serial: Vec<u8>,
@@ -84,7 +84,7 @@ pub struct CertificateId {
 
 impl CertificateId {
     /// Computes the identifier of `certificate`, issued by `issuer`.
-    pub fn of(certificate: &Certificate, issuer: &Certificate) -> Option<Self> {
+    fn of(certificate: &Certificate, issuer: &Certificate) -> Option<Self> {
         Some(Self {
             issuer_name: sha1(&issuer.subject),
             issuer_key: key_hash(&issuer.spki)?,
@@ -120,44 +120,30 @@ fn key_hash(spki: &[u8]) -> Option<Vec<u8>> {
 /// An OCSP query for one certificate, with the responders to send it to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OcspQuery {
-    /// The certificate's identifier.
-    pub id: CertificateId,
-    /// Responder URIs (`http://`), in the order in which they are tried.
+    /// The certificate.
+    pub of: CertificateRef,
+    /// Responder URIs, in the order in which they are tried.
     pub uris: Vec<String>,
+    id: CertificateId,
+    not_after: UnixMillis,
     issuer: Certificate,
-}
-
-/// A certificate's status, as reported by a responder.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OcspStatus {
-    /// The certificate's identifier.
-    pub id: CertificateId,
-    /// Whether the certificate was revoked; otherwise its status is good.
-    pub revoked: bool,
-    /// The time at which the status must be refreshed.
-    pub until: UnixMillis,
-}
-
-impl OcspStatus {
-    /// Whether the status is still current at `now`.
-    pub(super) fn is_current(&self, now: UnixMillis) -> bool {
-        now <= self.until
-    }
 }
 
 impl OcspQuery {
     /// Creates a query for `certificate`, issued by `issuer`.
     pub fn new(certificate: &Certificate, issuer: &Certificate, uris: Vec<String>) -> Option<Self> {
         Some(Self {
-            id: CertificateId::of(certificate, issuer)?,
+            of: CertificateRef::of(certificate, issuer),
             uris,
+            id: CertificateId::of(certificate, issuer)?,
+            not_after: certificate.not_after,
             issuer: issuer.clone(),
         })
     }
 
     /// Encodes the request. The nonce must be unpredictable. Returns `None` if the serial number is
     /// invalid.
-    pub fn request(&self, nonce: &[u8; NONCE_LEN]) -> Option<Vec<u8>> {
+    pub fn request(&self, nonce: Option<&[u8; NONCE_LEN]>) -> Option<Vec<u8>> {
         let octets = |bytes: &[u8]| OctetString::new(bytes).ok();
         let id = CertId {
             hash: AlgorithmIdentifierOwned {
@@ -168,15 +154,18 @@ impl OcspQuery {
             issuer_key: octets(&self.id.issuer_key)?,
             serial: SerialNumber::new(&self.id.serial).ok()?,
         };
-        let nonce = Extension {
-            extn_id: NONCE,
-            critical: false,
-            extn_value: octets(&octets(nonce)?.to_der().ok()?)?,
+        let extensions = match nonce {
+            Some(nonce) => Some(vec![Extension {
+                extn_id: NONCE,
+                critical: false,
+                extn_value: octets(&octets(nonce)?.to_der().ok()?)?,
+            }]),
+            None => None,
         };
         let request = OcspRequest {
             tbs: TbsRequest {
                 requests: vec![SingleRequest { id }],
-                extensions: Some(vec![nonce]),
+                extensions,
             },
         };
         request.to_der().ok()
@@ -189,9 +178,9 @@ impl OcspQuery {
     pub fn read(
         &self,
         response: &[u8],
-        nonce: &[u8; NONCE_LEN],
+        nonce: Option<&[u8; NONCE_LEN]>,
         now: UnixMillis,
-    ) -> Result<OcspStatus, OcspError> {
+    ) -> Result<CertificateStatus, OcspError> {
         let basic = basic(response)?;
         let tbs = basic.tbs.to_der().map_err(bad)?;
         let data = ResponseData::from_der(&tbs).map_err(bad)?;
@@ -200,7 +189,9 @@ impl OcspQuery {
         self.check_signature(&basic, &tbs, &data.responder, now)?;
         let fresh = returned_nonce(&data)?;
         // Responders that serve pre-produced responses return no nonce (RFC 6960 §4.4.1).
-        if fresh.as_ref().is_some_and(|n| n.as_bytes() != nonce) {
+        if let Some((returned, sent)) = fresh.zip(nonce)
+            && returned.as_bytes() != sent
+        {
             return Err(OcspError::Nonce);
         }
         let until = valid_until(single, now).ok_or(OcspError::Time)?;
@@ -209,10 +200,14 @@ impl OcspQuery {
             CertStatus::Revoked(_) => true,
             CertStatus::Unknown(_) => return Err(OcspError::Unknown),
         };
-        Ok(OcspStatus {
-            id: self.id.clone(),
+        Ok(CertificateStatus {
+            of: self.of,
+            source: StatusSource::Ocsp,
             revoked,
+            as_of: millis(&single.this_update),
             until,
+            checked: now,
+            not_after: self.not_after,
         })
     }
 

@@ -95,13 +95,13 @@ fn case() -> (Issued, OcspQuery, Vec<u8>) {
     let root = root("root");
     let peer = root.issue(KeyKind::P256, &["peer.test"]).certificate();
     let inquiry = OcspQuery::new(&peer, &root.certificate(), vec![]).unwrap();
-    let request = inquiry.request(&NONCE_SENT).unwrap();
+    let request = inquiry.request(Some(&NONCE_SENT)).unwrap();
     (root, inquiry, request)
 }
 
 fn read(inquiry: &OcspQuery, response: &Response<'_>) -> Result<bool, OcspError> {
-    let answer = inquiry.read(&response.bytes(), &NONCE_SENT, NOW)?;
-    assert_eq!(answer.id, inquiry.id);
+    let answer = inquiry.read(&response.bytes(), Some(&NONCE_SENT), NOW)?;
+    assert_eq!(answer.of, inquiry.of);
     Ok(answer.revoked)
 }
 
@@ -211,7 +211,9 @@ fn an_answer_is_for_now() {
     // Without a next-update time, it is valid for an hour.
     response.this_update =
         GeneralizedTime::from_unix_duration(Duration::from_millis(NOW.0)).unwrap();
-    let answer = inquiry.read(&response.bytes(), &NONCE_SENT, NOW).unwrap();
+    let answer = inquiry
+        .read(&response.bytes(), Some(&NONCE_SENT), NOW)
+        .unwrap();
     assert_eq!(answer.until, NOW + MAX_AGE);
 }
 
@@ -224,7 +226,7 @@ fn what_is_no_answer_is_refused() {
             bytes: None,
         };
         let bytes = response.to_der().unwrap();
-        inquiry.read(&bytes, &NONCE_SENT, NOW).unwrap_err()
+        inquiry.read(&bytes, Some(&NONCE_SENT), NOW).unwrap_err()
     };
     assert_eq!(
         refuse(ResponseStatus::Unauthorized),
@@ -243,14 +245,14 @@ fn what_is_no_answer_is_refused() {
         &successful(BASIC, b"\x30\x00"),
         &vec![0x30; MAX_OCSP_RESPONSE + 1],
     ] {
-        let read = inquiry.read(bytes, &NONCE_SENT, NOW);
+        let read = inquiry.read(bytes, Some(&NONCE_SENT), NOW);
         assert!(matches!(read, Err(OcspError::Malformed(_))), "{read:?}");
     }
     // No bit of the signed data may change.
     for at in 0..good.len() {
         let mut bytes = good.clone();
         bytes[at] ^= 1;
-        if let Ok(answer) = inquiry.read(&bytes, &NONCE_SENT, NOW) {
+        if let Ok(answer) = inquiry.read(&bytes, Some(&NONCE_SENT), NOW) {
             assert!(!answer.revoked);
             assert_eq!(answer.until, millis(&year(2027)), "byte {at}");
         }

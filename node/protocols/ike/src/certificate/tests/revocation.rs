@@ -3,7 +3,7 @@
 use super::*;
 
 /// A root, an intermediate and a peer for revocation tests.
-fn revocable(policy: RevocationPolicy, with_uri: bool) -> (Issued, Issued, Case) {
+pub(super) fn revocable(policy: RevocationPolicy, with_uri: bool) -> (Issued, Issued, Case) {
     let root = root("root");
     let between = root.intermediate("between", |_| {});
     let peer = between.issue_with(KeyKind::P256, &["peer.test"], |p| {
@@ -78,7 +78,7 @@ fn what_is_not_known_counts_as_the_policy_says() {
         }
         // No policy admits a peer that a stale CRL lists.
         case.crls = Some(vec![between.crl(&[&[1, 2, 3]], 2025)]);
-        let refusal = want.unwrap_or(CertificateError::Revoked);
+        let refusal = CertificateError::Revoked;
         assert_eq!(case.run().err(), Some(refusal), "{policy:?} {with_uri}");
     }
 }
@@ -110,9 +110,19 @@ fn a_place_that_cannot_be_asked_is_still_a_place() {
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
     assert!(case.question().sources(&verified, &case.policy).is_some());
     case.crls = Some(vec![root.crl(&[], 2027)]);
-    assert_eq!(case.run().err(), Some(CertificateError::RevocationUnknown));
+    let refusal = case.run().unwrap_err();
+    assert!(refusal.is_status_unknown() && refusal.to_string().contains("crl_uris"));
     case.crls = Some(vec![between.crl(&[], 2027)]);
     assert!(case.run().is_ok());
+    // A connection that goes without the status still says that it has none.
+    *case.policy.connections[0]
+        .auth
+        .remote
+        .revocation_mut()
+        .unwrap() = RevocationPolicy::Relaxed;
+    let check = case.question().revocation_check(&verified, &case.policy);
+    let said = check.unwrap().complaints(RevocationData::default(), NOW);
+    assert!(said[0].1[0].contains("LDAP") && said[1].1.is_empty());
 }
 
 #[test]
@@ -131,7 +141,7 @@ fn an_authority_that_the_connection_names_can_be_revoked() {
     let list = root.crl(&[&between.certificate().serial], 2027);
     let known = RevocationData {
         crls: &[&list],
-        answers: &[],
+        ..RevocationData::default()
     };
     assert_eq!(
         later.unwrap().run(known, NOW),
@@ -150,7 +160,17 @@ fn an_authority_that_the_connection_names_can_be_revoked() {
 fn lists_that_tell_nothing_are_described() {
     let (_, between, case) = revocable(RevocationPolicy::Relaxed, true);
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
-    let said = |crls: &[&Crl]| RevocationData { crls, answers: &[] }.useless_lists(&verified, NOW);
+    let check = case
+        .question()
+        .revocation_check(&verified, &case.policy)
+        .unwrap();
+    let said = |crls: &[&Crl]| {
+        let known = RevocationData {
+            crls,
+            ..RevocationData::default()
+        };
+        check.complaints(known, NOW).remove(0).1
+    };
     let old = between.crl(&[], 2025);
     let forged = root("between").crl(&[], 2027);
     assert_eq!(
@@ -256,7 +276,7 @@ fn another_chain_holds_where_one_was_revoked() {
         let lists: Vec<&Crl> = case.crls.iter().flatten().collect();
         let known = RevocationData {
             crls: &lists,
-            answers: &[],
+            ..RevocationData::default()
         };
         let verified = case.question().run(&case.policy, case.now, Some(known))?;
         let sources = case.question().sources(&verified, &case.policy);
@@ -281,12 +301,78 @@ fn inquiries(case: &Case) -> Vec<OcspQuery> {
     sources.ocsp_queries
 }
 
-fn answer(inquiry: &OcspQuery, revoked: bool, until: UnixMillis) -> OcspStatus {
-    OcspStatus {
-        id: inquiry.id.clone(),
+fn answer(inquiry: &OcspQuery, revoked: bool, until: UnixMillis) -> CertificateStatus {
+    CertificateStatus {
+        of: inquiry.of,
+        source: StatusSource::Ocsp,
         revoked,
+        as_of: UnixMillis(0),
         until,
+        checked: NOW,
+        not_after: NOW,
     }
+}
+
+#[test]
+fn the_last_status_bridges_an_outage_for_the_grace_unless_the_policy_is_strict() {
+    use RevocationPolicy::{IfUri, Strict};
+    let second = std::time::Duration::from_secs(1);
+    for (policy, late, is_admitted) in [
+        (IfUri, STATUS_GRACE, true),
+        (IfUri, STATUS_GRACE + second, false),
+        (Strict, second, false),
+    ] {
+        let (root, between, mut case) = revocable(policy, true);
+        case.now = NOW + late;
+        case.crls = Some(vec![root.crl(&[], 2030), between.crl(&[], 2026)]);
+        assert_eq!(case.run().is_ok(), is_admitted, "{policy:?} {late:?}");
+        let query = OcspQuery::new(&case.peer.certificate(), &between.certificate(), vec![]);
+        case.answers = vec![answer(&query.unwrap(), false, NOW)];
+        case.crls = Some(vec![root.crl(&[], 2030)]);
+        assert_eq!(case.run().is_ok(), is_admitted, "{policy:?} {late:?}");
+    }
+}
+
+#[test]
+fn what_the_cluster_has_found_holds_against_missing_and_older_lists() {
+    let (_, between, mut case) = revocable(RevocationPolicy::IfUri, true);
+    let verified = case.question().run(&case.policy, case.now, None).unwrap();
+    let check = case
+        .question()
+        .revocation_check(&verified, &case.policy)
+        .unwrap();
+    let revoking = between.crl_of(&[&[1, 2, 3]], 2024, 2027);
+    let known = RevocationData {
+        crls: &[&revoking],
+        ..RevocationData::default()
+    };
+    case.answers = check.verdicts(known, NOW);
+    for (years, is_admitted) in [
+        (&[][..], false),
+        (&[2023], false),
+        (&[2024], false),
+        (&[2025], true),
+    ] {
+        case.crls = Some(
+            years
+                .iter()
+                .map(|year| between.crl_of(&[], *year, 2027))
+                .collect(),
+        );
+        let expected = (!is_admitted).then_some(CertificateError::Revoked);
+        assert_eq!(case.run().err(), expected, "{years:?}");
+    }
+    // A list whose successor another member has verified vouches for nobody.
+    let list = between.crl(&[], 2027);
+    let known = RevocationData {
+        crls: &[&list],
+        outdated: &[&list],
+        answers: &[],
+    };
+    assert_eq!(
+        check.run(known, NOW),
+        Err(CertificateError::RevocationUnknown)
+    );
 }
 
 #[test]
@@ -316,7 +402,7 @@ fn what_responders_say_counts_as_the_policy_says() {
             OcspQuery::new(&path[1], &root.certificate(), of_between.uris.clone()),
             Some(of_between.clone())
         );
-        let mut run = |answers: &[OcspStatus], crls: Vec<Crl>| {
+        let mut run = |answers: &[CertificateStatus], crls: Vec<Crl>| {
             case.answers = answers.to_vec();
             case.crls = Some(crls);
             case.run().err()
@@ -327,18 +413,13 @@ fn what_responders_say_counts_as_the_policy_says() {
         ];
         assert_eq!(run(&good, vec![]), None, "{policy:?}");
         for revoked in [&of_peer, &of_between] {
-            let mut answers = good.clone();
+            let mut answers = good;
             let at = usize::from(revoked == &of_between);
             answers[at] = answer(revoked, true, now);
             assert_eq!(run(&answers, vec![]), Some(CertificateError::Revoked));
-            // Stale responses still count where no status is needed.
+            // A revocation does not age.
             answers[at].until = past;
-            let expected = match policy {
-                Strict => Some(CertificateError::RevocationUnknown),
-                IfUri if at == 0 => Some(CertificateError::RevocationUnknown),
-                IfUri | Relaxed => Some(CertificateError::Revoked),
-            };
-            assert_eq!(run(&answers, vec![]), expected, "{policy:?}");
+            assert_eq!(run(&answers, vec![]), Some(CertificateError::Revoked));
         }
         // One certificate is covered by OCSP, the other by a CRL.
         let lists = || vec![root.crl(&[], 2030)];

@@ -4,7 +4,7 @@ use super::{pending::VerifiedRequest, randomised};
 use crate::{
     identity::Identity,
     policy::{Childless, Connection, PoolClient},
-    record::{AuthSent, ChildOffer, Established, Negotiated, Proof, Role},
+    record::{AuthSent, Basis, ChildOffer, Established, Negotiated, Proof, Role},
     sa::{
         Assignment, Effect, Failure, IkeEvent, SaCommand,
         auth::pending::{AuthRedirect, AuthRequest},
@@ -132,12 +132,15 @@ impl<'t, 'e> StepContext<'t, 'e> {
         self.runtime.setup.authenticated_at = Some(self.record.path.remote.ip());
         let (rekey_at, expires_at) = self.ike_times(connection, authenticated);
         let initiated = self.record.role == Role::Initiator;
-        let reauth_at = initiated
-            .then(|| self.time_to_authenticate(connection, authenticated))
-            .flatten();
         let syncs = |kind| connection.message_id_sync && find_notify(payloads, kind).is_some();
         let identities = (&local_id, &remote_id);
         let proof = self.final_proof(connection, negotiated, identities, proof);
+        let basis = Basis::of(&proof, self.env.now, self.env.tickets.calendar());
+        let reauth_at = initiated.then(|| {
+            let renew_at = basis.as_ref().and_then(|basis| basis.renew_at);
+            let scheduled = self.time_to_authenticate(connection, authenticated);
+            scheduled.into_iter().chain(renew_at).min()
+        });
         let resumption = self
             .uses_tickets(connection, payloads)
             .then(|| self.resumable(connection, negotiated, identities, &proof));
@@ -158,11 +161,12 @@ impl<'t, 'e> StepContext<'t, 'e> {
             remote_id,
             login: None,
             proof: Arc::new(proof),
+            basis,
             initial_contact: false,
             authenticated,
             full_transcript: negotiated.full_transcript,
             initiated,
-            reauth_at,
+            reauth_at: reauth_at.flatten(),
             successor: None,
             rekey_at,
             expires_at,

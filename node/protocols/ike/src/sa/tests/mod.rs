@@ -13,6 +13,7 @@ mod days;
 mod downgrade;
 mod eap;
 mod ending;
+mod expiry;
 mod flow;
 mod fragments;
 mod hybrid;

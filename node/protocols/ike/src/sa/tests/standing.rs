@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     certificate::{
-        CertificateError, KnownCrls,
+        CertificateError, CertificateRef, CertificateStatus, KnownCrls, StatusSource,
         testing::{Issued, named_keys, pubkey, root},
     },
     identity::IdPattern,
@@ -20,7 +20,9 @@ use crate::{
     },
     proposal::parse_ike,
     record::{AnyPhase, Record},
-    sa::{Judge, Loss, SaCommand, SaLabel, TicketStore, Withdrawal, labels_affected},
+    sa::{
+        Judge, Loss, SaCommand, SaLabel, TicketStore, Withdrawal, labels_affected, labels_revoked,
+    },
     signature::KeyKind,
 };
 use evergate_model::{Secret, UnixMillis};
@@ -53,7 +55,9 @@ impl World {
         labels_affected(&end.policy, &self.policy).is_none_or(|all| !all.is_disjoint(&labels))
             || labels.iter().any(has_user_changed)
             || self.record != *end.established()
-            || !(self.crls.held.is_empty() && self.crls.fetched.is_empty())
+            || !self.crls.held.is_empty()
+            || labels_revoked(&KnownCrls::default(), &self.crls)
+                .is_none_or(|all| !all.is_disjoint(&labels))
     }
 
     fn own(&mut self) -> &mut Connection {
@@ -286,6 +290,65 @@ fn only_a_crl_that_a_login_would_heed_ends_an_sa() {
 }
 
 #[test]
+fn a_revocation_that_the_cluster_has_found_ends_only_the_sas_of_its_certificate() {
+    let (pair, [root, between, own]) = certified();
+    let pair = up(pair);
+    let report = |w: &mut World, issuer: &Issued, of: &Issued| {
+        let status = CertificateStatus {
+            of: CertificateRef::of(&of.certificate(), &issuer.certificate()),
+            source: StatusSource::Ocsp,
+            revoked: true,
+            as_of: UnixMillis(0),
+            until: UnixMillis(0),
+            checked: UnixMillis(0),
+            not_after: UnixMillis(0),
+        };
+        w.crls.statuses.note(status, UnixMillis(0));
+    };
+    let revoked = || Withdrawal::Certificate(CertificateError::Revoked);
+    ends(&pair.b, revoked(), |w| report(w, &between, &own));
+    ends(&pair.b, revoked(), |w| report(w, &root, &between));
+    stays(&pair.a, |w| report(w, &between, &own));
+    // Another CA of the same name has the same serial number.
+    let namesake = root.intermediate("between", |_| {});
+    stays(&pair.b, |w| report(w, &namesake, &own));
+}
+
+#[test]
+fn a_new_crl_of_the_policy_has_only_the_sas_checked_that_it_adds() {
+    let (pair, [root, between, _]) = certified();
+    let pair = up(pair);
+    let with = |serials: &[&[u8]]| {
+        let mut policy = pair.b.policy.clone();
+        policy.authorities[0].crl = Some(Arc::new(root.crl_der(serials, 2024, 2027)));
+        policy
+    };
+    let before = with(&[&[7], &[9]]);
+    let labels = pair.b.established().labels();
+    for (serial, is_affected) in [(vec![8], false), (between.certificate().serial, true)] {
+        let affected = labels_affected(&before, &with(&[&[7], &serial, &[9]])).unwrap();
+        assert_eq!(
+            (affected.len(), !affected.is_disjoint(&labels)),
+            (1, is_affected)
+        );
+    }
+}
+
+#[test]
+fn a_stricter_policy_names_the_peers_without_a_status() {
+    let (pair, [root, between, _]) = certified();
+    let end = up(pair).b;
+    let mut policy = end.policy.clone();
+    let mut known = KnownCrls::default();
+    let now = UnixMillis(1_767_225_600_000);
+    assert!(!end.established().lacks_status(&policy, &known, now));
+    *policy.connections[0].auth.remote.revocation_mut().unwrap() = RevocationPolicy::Strict;
+    assert!(end.established().lacks_status(&policy, &known, now));
+    known.held = [root, between].map(|ca| Arc::new(ca.crl(&[], 2027))).into();
+    assert!(!end.established().lacks_status(&policy, &known, now));
+}
+
+#[test]
 fn a_key_must_still_be_trusted() {
     let (pair, [_, between, own]) = certified();
     let pair = up(pair);
@@ -346,7 +409,7 @@ fn groups_and_names_choose_the_connection_again() {
 }
 
 #[test]
-fn a_user_who_is_gone_loses_access_but_a_new_password_ends_nothing() {
+fn a_user_who_is_gone_or_has_a_new_password_loses_access() {
     let disabled = User {
         disabled: true,
         ..User::default()
@@ -357,14 +420,23 @@ fn a_user_who_is_gone_loses_access_but_a_new_password_ends_nothing() {
         .chain([eap::second_round(Tls)])
     {
         let gateway = up(pair).b;
-        stays(&gateway, |w| {
-            w.carol().nt_hash = Some(Secret::new(vec![1; 16]))
-        });
         ends(&gateway, Withdrawal::User, |w| w.users.clear());
         ends(&gateway, Withdrawal::User, |w| w.carol().disabled = true);
     }
     ends(&up(eap::pair(Mschapv2)).b, Withdrawal::User, |w| {
         w.carol().nt_hash = None;
+    });
+    let new_password = |w: &mut World| w.carol().nt_hash = Some(Secret::new(vec![1; 16]));
+    let mut pair = up(eap::pair(Mschapv2));
+    pair.command(true, SaCommand::RekeyIke);
+    pair.settle();
+    ends(&pair.b, Withdrawal::Password, new_password);
+    stays(&pair.b, |w| w.carol().groups.push("more".into()));
+    stays(&up(eap::pair(Tls)).b, new_password);
+    // An earlier release has established the SA.
+    stays(&pair.b, |w| {
+        w.record = w.record.in_second_format().unwrap();
+        new_password(w);
     });
     // Her certificate has a second name.
     let mut pair = eap::pair(Tls);

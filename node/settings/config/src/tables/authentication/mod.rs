@@ -20,8 +20,8 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     ipseckey::DnsKeySource,
     policy::{
-        Authority, EapServer, LocalAuth, LocalEap, LocalRound, PublicCredential, RemoteAuth,
-        RemoteEap, RemoteRound, RevocationPolicy,
+        EapServer, LocalAuth, LocalEap, LocalRound, PublicCredential, RemoteAuth, RemoteEap,
+        RemoteRound, RevocationPolicy,
     },
     signature::Constraint,
 };
@@ -92,8 +92,8 @@ table! {
         /// revocations and constraints apply.
         #[absent("all of `[authorities]`, but none for EAP-TLS")]
         cacerts: Vec<Spanned<PathBuf>>,
-        /// Policy for checking [revocations](#revocations). Leaving the key out is a warning if a
-        /// CA has `crl_uris` or `ocsp_uris` but no `crl`.
+        /// Policy for checking [revocations](#revocations). A connection that is in force with
+        /// `"relaxed"` keeps it while the key is left out.
         #[default(Tracked::unset(RevocationPolicy::default()))]
         revocation: Tracked<RevocationPolicy>,
         /// Pinned peer certificates. They need no CA; only validity period and key usage are
@@ -315,7 +315,7 @@ impl Validator<'_> {
             );
             self.error(name.span(), what);
         }
-        self.check_revocation(name, remote, &authorities, known);
+        self.check_revocation(name, remote);
         RemoteAuth::Pubkey {
             constraint,
             authorities: authorities.into(),
@@ -326,41 +326,22 @@ impl Validator<'_> {
         }
     }
 
-    /// Warns where a connection checks less for revocation than its settings suggest.
-    fn check_revocation(
-        &mut self,
-        name: &Spanned<String>,
-        remote: &RemoteTable,
-        named: &[Authority],
-        known: &KnownCredentials<'_>,
-    ) {
-        let takes_all = remote.cacerts.is_empty() && remote.pubkeys.is_empty() && !remote.ipseckey;
-        let is_trusted = |a: &Authority| takes_all || named.iter().any(|n| n.subject == a.subject);
-        let is_fetched =
-            |a: &Authority| a.crl.is_none() && !(a.crl_uris.is_empty() && a.ocsp_uris.is_empty());
-        let fetches = known
-            .authorities
-            .iter()
-            .any(|a| is_trusted(a) && is_fetched(a));
-        let what = match (
-            remote
-                .revocation
-                .set_at
-                .as_ref()
-                .map(|_| remote.revocation.value),
-            remote.certs.is_empty(),
-        ) {
-            (Some(RevocationPolicy::Strict | RevocationPolicy::IfUri), false) => {
-                "pins certs, which are never checked for revocation; remove one to withdraw it"
-            }
-            (None, true) if fetches => {
-                "admits revoked peers while crl_uris and ocsp_uris cannot be reached; set \
-                 remote.revocation to \"strict\", or to \"relaxed\" if that is intended"
-            }
-            _ => return,
-        };
-        let what = format!("connection {:?} {what}", name.get_ref());
-        self.problem(name.span(), Severity::Warning, what);
+    /// Notes whether a round names `revocation`, and warns if that has no effect.
+    fn check_revocation(&mut self, name: &Spanned<String>, remote: &RemoteTable) {
+        let connection = name.get_ref().clone();
+        if remote.revocation.set_at.is_none() {
+            self.unstated.revocation.insert(connection);
+            return;
+        }
+        if remote.revocation.value != RevocationPolicy::Relaxed && !remote.certs.is_empty() {
+            let what = format!(
+                "connection {connection:?} pins certs, which are never checked for revocation; remove one to withdraw it"
+            );
+            self.problem(name.span(), Severity::Warning, what);
+        }
+        if remote.revocation.value == RevocationPolicy::default() {
+            self.unstated.stated_revocation.insert(connection);
+        }
     }
 }
 
@@ -487,7 +468,9 @@ impl Exporter<'_> {
             return table;
         };
         table.auth = Some(AuthSetting::Pubkey(constraint));
-        table.revocation = Tracked::set(revocation);
+        // Pinned certificates have no status, and the default would get a warning there.
+        let is_idle = !certificates.is_empty() && revocation == RevocationPolicy::default();
+        table.revocation = Tracked::set_if(!is_idle, revocation);
         let mut store = |der| self.store(StoredValue::Certificates(vec![der]));
         table.cacerts = authorities
             .iter()

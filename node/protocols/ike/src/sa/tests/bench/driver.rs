@@ -157,7 +157,7 @@ impl End {
                 let crls: Vec<&Crl> = self.crl.iter().collect();
                 let known = RevocationData {
                     crls: &crls,
-                    answers: &[],
+                    ..RevocationData::default()
                 };
                 Input::Revalidated(
                     question

@@ -10,12 +10,18 @@ type Parsed = (Weak<Vec<u8>>, Arc<Crl>);
 
 /// Keeps each parsed CRL for as long as some version of the policy has it.
 #[derive(Default)]
-pub(super) struct HeldCrls(Mutex<Vec<Parsed>>);
+pub(crate) struct HeldCrls(Mutex<Vec<Parsed>>);
 
 impl HeldCrls {
+    /// Returns these CRLs of the policy, parsed.
+    pub(crate) async fn all(&self, crls: &[Arc<Vec<u8>>]) -> Vec<Arc<Crl>> {
+        let all = futures::future::join_all(crls.iter().map(|crl| self.parsed(crl))).await;
+        all.into_iter().flatten().collect()
+    }
+
     /// Parses a CRL. The configuration has checked the CRL, so this fails only if the process
     /// stops.
-    pub(super) async fn parsed(&self, held: &Arc<Vec<u8>>) -> Option<Arc<Crl>> {
+    async fn parsed(&self, held: &Arc<Vec<u8>>) -> Option<Arc<Crl>> {
         let mut all = self.0.lock().await;
         let wanted = Arc::downgrade(held);
         all.retain(|(source, _)| source.strong_count() > 0);

@@ -6,7 +6,6 @@
 //! effect.
 
 use super::{DRIFT_CHECK_PERIOD, Group, Radius, grant::MAX_CLASSES, nas::NasPort};
-use crate::gateways::Gateways;
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_catalog::log;
 use evergate_gateway::{clock::calendar, log::ReplicatedLog, service::ServiceParts};
@@ -97,14 +96,18 @@ struct Listeners {
 }
 
 /// Keeps the ports open that the policy names, forever.
-pub(super) async fn run(radius: &Arc<Radius>, gateways: &Gateways) {
+pub(super) async fn run(
+    radius: &Arc<Radius>,
+    parts: &Arc<ServiceParts>,
+    changes: &tokio::sync::watch::Receiver<()>,
+) {
     let mut listeners = Listeners::default();
     loop {
-        listeners.follow_policy(radius, &gateways.parts);
+        listeners.follow_policy(radius, parts);
         sleep(until_tick(DRIFT_CHECK_PERIOD)).await;
         if listeners.open.is_empty() && radius.dae.closed.lock().is_empty() {
             let has_ports = |policy: &Policy| policy.radius.iter().any(|g| g.dae.is_some());
-            gateways.until_policy(has_ports).await;
+            parts.until_policy(changes.clone(), has_ports).await;
         }
     }
 }

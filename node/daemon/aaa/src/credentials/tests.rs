@@ -2,6 +2,7 @@ use super::{
     keys::{KeyStore, SignError},
     *,
 };
+use crate::revocation::tests::{Loopback, memory_log};
 use evergate_config::read_private_key;
 use evergate_ike::{
     policy::PrivateKey,
@@ -60,7 +61,12 @@ async fn a_key_that_is_gone_signs_nothing() {
         member: "m1".into(),
         incarnation: 1,
     };
-    let credentials = MemberAuthenticator::new(0, Arc::new(Radius::new(me)));
+    let credentials = MemberAuthenticator::new(
+        memory_log(),
+        Arc::new(Loopback::default()),
+        0,
+        Arc::new(Radius::new(me)),
+    );
     let policy = Arc::new(Policy::default());
     let signed = credentials.sign(policy, "gone".to_owned(), Scheme::Ed25519, vec![1]);
     assert_eq!(signed.await, None);

@@ -5,7 +5,7 @@
 //! names that the policy lists literally. Names that only match a pattern can be made up, and share
 //! a few slots.
 
-use crate::marked;
+use crate::Connections;
 use evergate_dns::dnssec::{DnssecError, SecureQuery};
 use evergate_ike::ipseckey::{self, DnsKeyError, KeyAnswer, KeyQuery};
 use evergate_sync::Mutex;
@@ -60,13 +60,12 @@ pub(super) struct DnsKeyCache {
     slots: Arc<Semaphore>,
 }
 
-impl Default for DnsKeyCache {
-    fn default() -> Self {
-        Self::new(Box::new(|query| in_dns(query).boxed()))
-    }
-}
-
 impl DnsKeyCache {
+    pub(super) fn over(connections: Arc<dyn Connections>) -> Self {
+        let look_up = move |query| in_dns(query, connections.mark()).boxed();
+        Self::new(Box::new(look_up))
+    }
+
     fn new(look_up: Box<LookUp>) -> Self {
         Self {
             look_up,
@@ -78,6 +77,13 @@ impl DnsKeyCache {
     /// The keys of a name, from DNS unless they are cached.
     pub(super) async fn get(&self, query: &KeyQuery) -> KeyAnswer {
         self.lookup(query)?.await.answer
+    }
+
+    /// Makes the next use of each key look it up again.
+    pub(super) fn refresh(&self) {
+        self.lookups
+            .lock()
+            .retain(|_, lookup| lookup.peek().is_none());
     }
 
     fn lookup(&self, query: &KeyQuery) -> Result<Lookup, DnsKeyError> {
@@ -138,7 +144,7 @@ async fn limited(
     known(answer, ttl)
 }
 
-async fn in_dns(query: KeyQuery) -> (KeyAnswer, Duration) {
+async fn in_dns(query: KeyQuery, mark: u32) -> (KeyAnswer, Duration) {
     let mut anchors = Vec::new();
     for anchor in &query.source.trust_anchors {
         anchors.push((&anchor.zone[..], anchor.algorithm, &anchor.key[..]));
@@ -149,7 +155,7 @@ async fn in_dns(query: KeyQuery) -> (KeyAnswer, Duration) {
         anchors,
         servers: &query.source.name_servers,
     };
-    let error = match query.run(marked::current()).await {
+    let error = match query.run(mark).await {
         Ok(found) => {
             let keys = ipseckey::keys(found.rdata.iter().map(Vec::as_slice));
             return (keys, found.ttl);

@@ -40,9 +40,9 @@ const MAX_SERVERS: usize = 8;
 
 /// A client's request for its parameters.
 #[derive(Debug)]
-pub(super) struct Inform<'a> {
+pub struct Inform<'a> {
     /// The source of the packet, which the tunnel's selectors have checked.
-    pub(super) client: Ipv4Addr,
+    pub client: Ipv4Addr,
     fixed: &'a [u8],
     /// The options that the client requests.
     requested: &'a [u8],
@@ -50,19 +50,22 @@ pub(super) struct Inform<'a> {
 
 /// The parameters sent to a client.
 #[derive(Debug)]
-pub(super) struct Parameters {
+pub struct Parameters {
     /// The address that the answer comes from.
-    pub(super) server: Ipv4Addr,
+    pub server: Ipv4Addr,
     /// The networks behind the tunnel.
-    pub(super) routes: Vec<Ipv4Net>,
-    pub(super) dns: Vec<Ipv4Addr>,
-    pub(super) nbns: Vec<Ipv4Addr>,
-    pub(super) domain: Option<String>,
+    pub routes: Vec<Ipv4Net>,
+    /// The DNS servers.
+    pub dns: Vec<Ipv4Addr>,
+    /// The NetBIOS name servers.
+    pub nbns: Vec<Ipv4Addr>,
+    /// The client's domain.
+    pub domain: Option<String>,
 }
 
 impl<'a> Inform<'a> {
     /// Reads a UDP packet. Returns `None` unless it is a DHCPINFORM about its own source.
-    pub(super) fn parse(packet: &'a [u8]) -> Option<Self> {
+    pub fn parse(packet: &'a [u8]) -> Option<Self> {
         let client = Ipv4Addr::from(*packet.get(12..)?.first_chunk::<4>()?);
         let datagram = packet.get(usize::from(packet[0] & 0xf) * 4..)?;
         let (udp, message) = datagram.split_at_checked(UDP_HEADER)?;
@@ -80,7 +83,7 @@ impl<'a> Inform<'a> {
     }
 
     /// The answer. The kernel completes its IP header.
-    pub(super) fn acknowledge(&self, told: &Parameters) -> Vec<u8> {
+    pub fn acknowledge(&self, told: &Parameters) -> Vec<u8> {
         let mut message = vec![0; FIXED];
         message[0] = BOOT_REPLY;
         // The hardware type, transaction, flags and both addresses of the client are echoed.

@@ -1,4 +1,13 @@
-use super::{fetch::FetchError, *};
+mod sharing;
+
+use super::{
+    crls::{CachedCrl, REREAD, load},
+    fetch::FetchError,
+    *,
+};
+use evergate_gateway::log::{LogFailed, Replicated};
+use evergate_state::{Entry, MAX_CRL_RECORDS, Outcome};
+use futures::{FutureExt, future::BoxFuture};
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair,
     KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
@@ -6,12 +15,76 @@ use rcgen::{
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
 };
 
 const MAX_CRL: usize = 100_000;
 
 const NOW: UnixMillis = UnixMillis(1_767_225_600_000);
+
+/// A log that applies each command at once, and counts them.
+#[derive(Clone, Default)]
+struct MemoryLog(Arc<Mutex<State>>, watch::Sender<u64>);
+
+impl Replicated for MemoryLog {
+    fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
+        let entry = Entry {
+            at: NOW,
+            commands: vec![command],
+        };
+        let outcome = self.0.lock().apply(&entry).remove(0);
+        self.1.send_modify(|count| *count += 1);
+        std::future::ready(Ok(outcome)).boxed()
+    }
+
+    fn show(&self, to: &mut dyn FnMut(&State)) {
+        to(&self.0.lock());
+    }
+}
+
+pub(crate) fn memory_log() -> ReplicatedLog {
+    ReplicatedLog::new(MemoryLog::default())
+}
+
+/// Reaches servers on this host, and at most one other member.
+#[derive(Default)]
+pub(crate) struct Loopback(Option<Arc<Revocations>>);
+
+impl Connections for Loopback {
+    fn connect(&self, host: String, port: u16) -> BoxFuture<'static, std::io::Result<TcpStream>> {
+        assert_eq!(host, "127.0.0.1");
+        TcpStream::connect((host, port)).boxed()
+    }
+
+    fn mark(&self) -> u32 {
+        0
+    }
+
+    fn members(&self) -> Vec<String> {
+        Vec::from_iter(self.0.as_ref().map(|_| "other".to_owned()))
+    }
+
+    fn crl_piece(
+        &self,
+        _: String,
+        digest: [u8; 32],
+        at: usize,
+    ) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let piece = self
+            .0
+            .as_ref()
+            .and_then(|other| other.crl_piece(&digest, at));
+        std::future::ready(piece).boxed()
+    }
+}
+
+pub(super) fn fetcher() -> Fetcher {
+    Fetcher::new(Arc::new(Loopback::default()), memory_log())
+}
+
+fn redirect(to: &str) -> Vec<u8> {
+    format!("HTTP/1.1 301 Moved\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n").into_bytes()
+}
 
 /// A CRL with one certificate.
 fn list() -> Vec<u8> {
@@ -61,7 +134,7 @@ fn ok(body: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn a_list_is_fetched_once_and_kept() {
     let (uri, count) = server(ok(&list())).await;
-    let revocations = CrlCache::new(MAX_CRL);
+    let revocations = CrlCache::new(fetcher(), MAX_CRL);
     let uris = [uri.clone(), uri];
     for later in [0, 1000, 3_500_000] {
         let found = revocations.at(&uris, UnixMillis(NOW.0 + later)).await;
@@ -73,10 +146,62 @@ async fn a_list_is_fetched_once_and_kept() {
 }
 
 #[tokio::test]
+async fn a_redirect_is_followed() {
+    let (moved, _) = server(ok(&list())).await;
+    let (uri, _) = server(redirect(&moved)).await;
+    let found = CrlCache::new(fetcher(), MAX_CRL).at(&[uri], NOW).await;
+    assert_eq!(found.len(), 1);
+}
+
+#[tokio::test]
+async fn https_needs_a_server_that_a_ca_of_the_policy_has_certified() {
+    let (key, mut ca) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let own = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let own = own
+        .signed_by(&key, &Issuer::from_params(&ca, &key))
+        .unwrap();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![own.into()], key.serialize_der().try_into().unwrap());
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri = format!("https://{}/ca.crl", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((tcp, _)) = listener.accept().await {
+            if let Ok(mut tls) = acceptor.accept(tcp).await {
+                let _ = tls.read(&mut [0; 4096]).await;
+                let _ = tls.write_all(&ok(b"a list")).await;
+                let _ = tls.shutdown().await;
+            }
+        }
+    });
+    let log = memory_log();
+    let fetcher = Fetcher::new(Arc::new(Loopback::default()), log.clone());
+    let untrusted = fetcher.get(&uri, MAX_CRL).await;
+    assert!(matches!(untrusted, Err(FetchError::Tls(_))));
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(
+        dir.path().join("ca.pem"),
+        ca.self_signed(&key).unwrap().pem(),
+    )
+    .unwrap();
+    let config = evergate_config::parse("[authorities.ca]\ncacert = 'ca.pem'", dir.path());
+    let policy = config.unwrap().policy;
+    log.propose(Command::unguarded_policy(0, Arc::new(policy)))
+        .await
+        .unwrap();
+    assert_eq!(fetcher.get(&uri, MAX_CRL).await.unwrap(), b"a list");
+}
+
+#[tokio::test]
 async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
     let (uri, count) =
         server(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_vec()).await;
-    let revocations = CrlCache::new(MAX_CRL);
+    let revocations = CrlCache::new(fetcher(), MAX_CRL);
     let uris = [uri];
     for later in [0, 1000, 29_000] {
         assert!(
@@ -97,7 +222,7 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
 #[tokio::test]
 async fn a_list_is_over_when_there_is_no_newer_one() {
     let (uri, _) = server(ok(&list())).await;
-    let revocations = CrlCache::new(MAX_CRL);
+    let revocations = CrlCache::new(fetcher(), MAX_CRL);
     let uris = [uri];
     // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
@@ -113,7 +238,7 @@ async fn files_are_read_again_when_they_change() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("ca.crl");
     let uris = [format!("file:{}", path.display())];
-    let revocations = CrlCache::new(MAX_CRL);
+    let revocations = CrlCache::new(fetcher(), MAX_CRL);
     assert!(revocations.at(&uris, NOW).await.is_empty());
     std::fs::write(&path, list()).unwrap();
     let later = UnixMillis(NOW.0 + 31_000);
@@ -133,11 +258,8 @@ async fn what_is_no_list_is_an_error() {
     for (answer, expected) in [
         (ok(b"no list"), "not a usable CRL"),
         (ok(&vec![0; MAX_CRL + 1]), "longer than 100000 bytes"),
-        (
-            b"HTTP/1.1 302 Found\r\nLocation: http://192.0.2.1/\r\nContent-Length: 0\r\n\r\n"
-                .to_vec(),
-            "302",
-        ),
+        (redirect("/again"), "redirects more than"),
+        (redirect("file:///etc/hostname"), "not an HTTP or HTTPS URI"),
         (
             b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec(),
             "",
@@ -145,41 +267,37 @@ async fn what_is_no_list_is_an_error() {
         (b"nonsense\r\n\r\n".to_vec(), ""),
     ] {
         let (uri, _) = server(answer).await;
-        let error = load(&uri, MAX_CRL, &CachedCrl::default())
+        let error = load(&fetcher(), &uri, MAX_CRL, &CachedCrl::default())
             .await
             .expect_err("a list")
             .to_string();
         assert!(error.contains(expected), "{error}");
     }
-    for uri in [
-        "ftp://192.0.2.1/ca.crl",
-        "https://192.0.2.1/",
-        "file:/nonexistent",
-        "http:///x",
-        "http://[::1",
-    ] {
+    for uri in ["ftp://192.0.2.1/ca.crl", "file:/nonexistent", "http://[::1"] {
         assert!(
-            load(uri, MAX_CRL, &CachedCrl::default()).await.is_err(),
+            load(&fetcher(), uri, MAX_CRL, &CachedCrl::default())
+                .await
+                .is_err(),
             "{uri}"
         );
     }
     assert!(matches!(
-        fetch::get("no uri", 1).await,
+        fetcher().get("no uri", 1).await,
         Err(FetchError::Uri)
     ));
 }
 
 #[tokio::test]
 async fn the_number_of_lists_is_bounded() {
-    let revocations = CrlCache::new(MAX_CRL);
-    let uris: Vec<String> = (0..3 * MAX_CACHED)
+    let revocations = CrlCache::new(fetcher(), MAX_CRL);
+    let uris: Vec<String> = (0..3 * MAX_CRL_RECORDS)
         .map(|n| format!("file:/nonexistent/{n}"))
         .collect();
     for uri in &uris {
         revocations.at(std::slice::from_ref(uri), NOW).await;
     }
     let kept = revocations.entries.all().len();
-    assert_eq!(kept, MAX_CACHED);
+    assert_eq!(kept, MAX_CRL_RECORDS);
 }
 
 #[tokio::test]
@@ -199,7 +317,7 @@ async fn an_older_or_forged_list_does_not_displace_a_verified_one() {
         crl.signed_by(&issuer).unwrap().der().to_vec()
     };
     let dir = tempfile::tempdir().unwrap();
-    let cache = CrlCache::new(MAX_CRL);
+    let cache = CrlCache::new(fetcher(), MAX_CRL);
     let path = dir.path().join("ca.crl");
     let uris = [format!("file:{}", path.display())];
     let fetch = async |bytes: Vec<u8>| {

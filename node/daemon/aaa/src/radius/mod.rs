@@ -14,9 +14,8 @@ mod relay;
 
 pub use dae::DaeResult;
 
-use crate::gateways::Gateways;
 use evergate_dns::names;
-use evergate_gateway::log::ReplicatedLog;
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_host::until_tick;
 use evergate_ike::policy::{Policy, PublicCredential, RadiusGroup, RadiusServer};
 use evergate_model::Secret;
@@ -30,7 +29,7 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 
 /// Interval between checks of the policy and of unresponsive servers, while there are servers.
 const DRIFT_CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -152,7 +151,8 @@ impl Group {
 }
 
 impl Radius {
-    pub(crate) fn new(me: Owner) -> Self {
+    /// Creates the clients of this process, which has no groups yet.
+    pub fn new(me: Owner) -> Self {
         Self {
             me,
             groups: Mutex::default(),
@@ -223,9 +223,9 @@ impl Radius {
             .collect()
     }
 
-    /// Serves dynamic authorization and monitors unresponsive servers, forever.
-    pub(crate) async fn run(self: Arc<Self>, gateways: Arc<Gateways>) {
-        let parts = &gateways.parts;
+    /// Serves dynamic authorization and monitors unresponsive servers, forever. `changes` follows
+    /// the policy in force.
+    pub async fn run(self: Arc<Self>, parts: Arc<ServiceParts>, changes: watch::Receiver<()>) {
         let drift = async {
             loop {
                 sleep(until_tick(DRIFT_CHECK_PERIOD)).await;
@@ -239,11 +239,13 @@ impl Radius {
                 let watches: Vec<_> = clients.map(Client::watch).collect();
                 join_all(watches).await;
                 if policy.radius.is_empty() && !has_reported {
-                    gateways.until_policy(|p| !p.radius.is_empty()).await;
+                    parts
+                        .until_policy(changes.clone(), |p| !p.radius.is_empty())
+                        .await;
                 }
             }
         };
-        tokio::join!(drift, dae::run(&self, &gateways));
+        tokio::join!(drift, dae::run(&self, &parts, &changes));
     }
 
     /// Replicates which servers are unresponsive, for the leader's alerts. Returns whether the

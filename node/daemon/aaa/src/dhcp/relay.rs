@@ -3,7 +3,7 @@
 
 use super::{
     answer::{DhcpAnswer, READ},
-    dhcp::SHORTEST,
+    inform::SHORTEST,
     socket::RelaySocket,
 };
 use aws_lc_rs::{digest, rand};
@@ -42,7 +42,7 @@ const BACKLOG: usize = 256;
 
 /// The open ports of this process, by relay address.
 #[derive(Default)]
-pub(crate) struct DhcpRelay(Mutex<HashMap<Ipv4Addr, Weak<Port>>>);
+pub struct DhcpRelay(Mutex<HashMap<Ipv4Addr, Weak<Port>>>);
 
 /// Port 67 of one address, shared by all exchanges from there.
 struct Port {
@@ -53,7 +53,10 @@ struct Port {
 
 impl DhcpRelay {
     /// Gets a lease, or extends one.
-    pub(crate) async fn ask(&self, query: DhcpQuery) -> Result<DhcpGrant, DhcpError> {
+    ///
+    /// # Errors
+    /// If no server grants it.
+    pub async fn ask(&self, query: DhcpQuery) -> Result<DhcpGrant, DhcpError> {
         let servers = &query.servers.addresses;
         let relay = query
             .servers

@@ -1,6 +1,6 @@
 //! What DHCP servers answer to the relay agent.
 
-use super::dhcp::{FIXED, option};
+use super::inform::{FIXED, option};
 use dhcproto::{
     Decodable,
     v4::{DhcpOption, Message, MessageType, Opcode, OptionCode},

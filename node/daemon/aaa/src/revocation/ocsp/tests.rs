@@ -1,4 +1,7 @@
-use super::{super::tests::server, *};
+use super::{
+    super::tests::{fetcher, server},
+    *,
+};
 use evergate_ike::certificate::Certificate;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use std::sync::atomic::Ordering;
@@ -24,7 +27,7 @@ async fn every_responder_is_asked_once_and_then_rests() {
     let refusal = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n\x30\x03\x0a\x01\x06";
     let (first, asked_first) = server(refusal.to_vec()).await;
     let (second, asked_second) = server(b"HTTP/1.1 404 Not Found\r\n\r\n".to_vec()).await;
-    let responders = OcspCache::default();
+    let responders = OcspCache::new(fetcher());
     let inquiries = [inquiry(1, &[&first, &second])];
     let count = || {
         let first = asked_first.load(Ordering::SeqCst);
@@ -33,11 +36,13 @@ async fn every_responder_is_asked_once_and_then_rests() {
     for later in [0, 1000, 29_000] {
         let now = UnixMillis(NOW.0 + later);
         assert!(responders.ask(&inquiries, now).await.is_empty());
-        assert_eq!(count(), (1, 1));
+        // The refusal may be of the nonce.
+        assert_eq!(count(), (2, 1));
+        assert_eq!(responders.failures(now).len(), 2);
     }
     let now = UnixMillis(NOW.0 + 31_000);
     assert!(responders.ask(&inquiries, now).await.is_empty());
-    assert_eq!(count(), (2, 2));
+    assert_eq!(count(), (4, 2));
 }
 
 #[tokio::test]
@@ -52,7 +57,7 @@ async fn answers_that_say_nothing_are_errors() {
             answer.len()
         );
         let (uri, _) = server([head.as_bytes(), answer].concat()).await;
-        let error = ask(&uri, &inquiry(1, &[]), NOW)
+        let error = ask(&fetcher(), &uri, &inquiry(1, &[]), NOW)
             .await
             .expect_err("an answer");
         assert!(error.to_string().contains(expected), "{error}");
@@ -61,7 +66,7 @@ async fn answers_that_say_nothing_are_errors() {
 
 #[tokio::test]
 async fn the_number_of_answers_is_bounded() {
-    let responders = OcspCache::default();
+    let responders = OcspCache::new(fetcher());
     let one = inquiry(1, &[]);
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::default();

@@ -1,0 +1,191 @@
+//! A CA that publishes as Microsoft's does: LDAP first, revocations in a delta CRL, and a responder
+//! that refuses nonces. The connection has the default `revocation` (invariant 20).
+
+use super::openssl::Files;
+use anyhow::ensure;
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
+use evergate_cluster_tests::connection::Auth;
+use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::{has_nothing, refused};
+use evergate_cluster_tests::member::Member;
+use evergate_cluster_tests::ocsp::name_responder;
+use evergate_cluster_tests::pki::{Certificate, Key, Pki};
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::Esp;
+use evergate_cluster_tests::{Result, secs, until};
+use rcgen::{CertificateParams, CrlDistributionPoint};
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+
+const G: &str = "g1";
+
+/// The address that [`name_responder`] names. It serves the CRLs too.
+const SERVER: &str = "127.0.0.1:8889";
+
+/// The CA's web server, on every member's host.
+struct Server(Arc<Files>);
+
+impl Server {
+    fn start(trio: &Trio, pki: &Pki, peer: &Certificate) -> Result<Self> {
+        let [certificate, key] = pki.issuer()?;
+        let serial = peer.serial;
+        let files = Arc::new(Files::made_by(&format!(
+            "cp {certificate:?} ca.pem; cp {key:?} ca.key; cp {own:?} peer.pem
+             list ca $'2.5.29.20=ASN1:INTEGER:1\\nfreshestCRL=URI:ldap:///delta,URI:http://{SERVER}/delta'
+             mv ca.crl base
+             printf 'V\\t21200101000000Z\\t\\t{serial:04X}\\tunknown\\t/CN=x\\n' >ca.index",
+            own = peer.own
+        ))?);
+        for n in 0..MEMBERS {
+            let listener = trio.lab.on(&host(n), || Ok(TcpListener::bind(SERVER)?))?;
+            let files = Arc::downgrade(&files);
+            std::thread::spawn(move || {
+                for stream in listener.incoming().flatten() {
+                    let Some(files) = files.upgrade() else { return };
+                    let _ = answer(&files, stream);
+                }
+            });
+        }
+        let server = Self(files);
+        server.publish("", 2)?;
+        Ok(server)
+    }
+
+    /// Changes the CA's database, publishes a delta CRL, and ends any outage.
+    fn publish(&self, change: &str, number: u8) -> Result<()> {
+        let extensions =
+            format!("2.5.29.20=ASN1:INTEGER:{number}\n2.5.29.27=critical,ASN1:INTEGER:1");
+        let script = format!("{change}\nlist ca '{extensions}'\nmv ca.crl delta\nrm -f down");
+        self.0.run(&script).map(drop)
+    }
+
+    fn fail(&self) -> Result<()> {
+        Ok(fs::write(self.0.path("down"), "")?)
+    }
+}
+
+fn answer(files: &Files, stream: TcpStream) -> Result<()> {
+    const NONCE: [u8; 9] = [0x2b, 6, 1, 5, 5, 7, 0x30, 1, 2];
+    const UNAUTHORIZED: [u8; 5] = [0x30, 3, 0x0a, 1, 6];
+    let mut reader = BufReader::new(stream);
+    let head = reader.by_ref().lines().map_while(std::io::Result::ok);
+    let head = Vec::from_iter(head.take_while(|line| !line.is_empty()));
+    let length = head.iter().find_map(|l| l.strip_prefix("content-length: "));
+    let mut request = vec![0; length.unwrap_or("0").parse()?];
+    reader.read_exact(&mut request)?;
+    let (status, body) = match head.first().and_then(|line| line.split(' ').nth(1)) {
+        _ if files.path("down").exists() => ("503 Unavailable", Vec::new()),
+        Some("/moved") => ("301 Moved\r\nLocation: /base", Vec::new()),
+        Some("/base") => ("200 OK", fs::read(files.path("base"))?),
+        Some("/delta") => ("200 OK", fs::read(files.path("delta"))?),
+        _ if request.windows(NONCE.len()).any(|w| w == NONCE) => ("200 OK", UNAUTHORIZED.to_vec()),
+        _ => {
+            fs::write(files.path("request"), request)?;
+            files.run(
+                "openssl ocsp -index ca.index -CA ca.pem -rsigner ca.pem -rkey ca.key -nmin 30 \
+                 -reqin request -respout response",
+            )?;
+            ("200 OK", fs::read(files.path("response"))?)
+        }
+    };
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    Ok(reader
+        .get_mut()
+        .write_all(&[head.as_bytes(), &body].concat())?)
+}
+
+/// Kills the owner, and starts it again. Returns its successor.
+fn take_over(trio: &mut Trio) -> Result<usize> {
+    let owner = trio.active(G)?;
+    trio.members[owner].kill9()?;
+    let successor = trio.active(G)?;
+    trio.start_again(owner)?;
+    Ok(successor)
+}
+
+fn restart_all(trio: &mut Trio) -> Result<()> {
+    trio.members.iter_mut().try_for_each(Member::kill9)?;
+    trio.members.iter_mut().try_for_each(|m| m.spawn(&[]))?;
+    trio.all_serve()?;
+    trio.active(G).map(drop)
+}
+
+fn logs_in_again(trio: &mut Trio) -> Result<()> {
+    trio.peer.terminate(C1)?;
+    trio.up(G).map(drop)
+}
+
+fn is_refused(trio: &Trio) -> Result<()> {
+    let before = trio.peer.logged("AUTHENTICATION_FAILED")?;
+    refused(trio.peer.initiate(C1, C1))?;
+    until(secs(20), "the peer is told", || {
+        Ok(trio.peer.logged("AUTHENTICATION_FAILED")? > before)
+    })?;
+    has_nothing(&Spis::of(&trio.peer.sas()?).ike)
+}
+
+/// `lists` is the number of CRLs that the certificate leads to.
+fn outlasts_the_server(name_source: fn(&mut CertificateParams), lists: usize) -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, name_source)?;
+    let own = pki.issue("gw.test", Key::P256)?;
+    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
+        c.local_auth = Auth::pubkey(peer.clone());
+        c.remote_auth = Auth::pubkey(own.clone());
+    })?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    trio.up(G)?;
+    until(secs(60), "every member has the CRLs", || {
+        let copies =
+            |m: &Member| fs::read_dir(m.dir().join("state/crls")).map_or(0, Iterator::count);
+        Ok(trio.members.iter().all(|m| copies(m) == lists))
+    })?;
+
+    // The last good status bridges the outage, with an alert.
+    server.fail()?;
+    let successor = take_over(&mut trio)?;
+    trio.members[successor].ctl(&["reload"])?;
+    logs_in_again(&mut trio)?;
+    until(secs(60), "the alert", || {
+        let (alerts, _) = trio.members[successor].diagnosis(&["alerts"])?;
+        Ok(alerts.contains("revocation-unavailable") && alerts.contains("503"))
+    })?;
+    restart_all(&mut trio)?;
+    logs_in_again(&mut trio)?;
+
+    // A revocation ends the tunnel that is up.
+    server.publish(": >ca.index; revoke ca peer", 3)?;
+    let owner = trio.active(G)?;
+    trio.members[owner].ctl(&["reload"])?;
+    until(secs(60), "the tunnel is gone", || {
+        Ok(Spis::of(&trio.peer.sas()?).ike.is_empty())
+    })?;
+    ensure!(trio.members[owner].log()?.contains("was revoked"));
+    is_refused(&trio)?;
+
+    server.fail()?;
+    take_over(&mut trio)?;
+    is_refused(&trio)?;
+    restart_all(&mut trio)?;
+    is_refused(&trio)?;
+    trio.finish().map(drop)
+}
+
+#[drill]
+fn a_delta_crl_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
+    let name_crl = |params: &mut CertificateParams| {
+        let uris = vec!["ldap:///base".to_owned(), format!("http://{SERVER}/moved")];
+        params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
+    };
+    outlasts_the_server(name_crl, 2)
+}
+
+#[drill]
+fn a_responder_without_nonces_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
+    outlasts_the_server(name_responder, 0)
+}

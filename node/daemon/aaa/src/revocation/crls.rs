@@ -1,0 +1,344 @@
+//! The CRLs from files and servers, cached until they are due.
+
+use super::{
+    BACK_OFF, REFRESH,
+    cache::{Entry, FetchCache, SharedEntry},
+    fetch::{FetchError, Fetcher},
+};
+use aws_lc_rs::digest;
+use evergate_catalog::log;
+use evergate_gateway::service::authenticator::FetchedCrls;
+use evergate_http::client::RequestError;
+use evergate_ike::certificate::{Crl, is_http};
+use evergate_model::UnixMillis;
+use evergate_state::{CrlRecord, MAX_CRL_RECORDS};
+use evergate_sync::Mutex;
+use evergate_tasks::Task;
+use futures::future::join_all;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{
+    fs,
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+evergate_catalog::limits! {
+    /// Cache time of a CRL file. Avoids a file read per handshake.
+    pub(super) const REREAD: Duration = Duration::from_secs(10);
+}
+/// Minimum interval between two checks of the CRLs of established SAs.
+const LEAST_WAIT: Duration = Duration::from_secs(1);
+
+/// The state of the fetches from one URI.
+#[derive(Default)]
+pub(super) struct CachedCrl {
+    crl: Option<Arc<Crl>>,
+    /// A hash of the bytes that the CRL was read from. It avoids parsing a long, unchanged CRL
+    /// again.
+    hash: Vec<u8>,
+    /// Time of the last fetch.
+    looked: UnixMillis,
+}
+
+/// What is known of one URI. It can be read during a fetch.
+#[derive(Default)]
+struct Place {
+    /// The CRL that this member has fetched last, and a verified one that it does not displace.
+    own: Vec<Arc<Crl>>,
+    /// The CRLs that the cluster has, or had last, in force.
+    copies: Vec<(CrlRecord, Arc<Crl>)>,
+    /// Why the last fetch gave nothing current, and the time of that fetch.
+    failure: Option<(String, UnixMillis)>,
+}
+
+impl Place {
+    fn lists(&self) -> Vec<Arc<Crl>> {
+        let copies = self.copies.iter().map(|(_, crl)| crl);
+        let others = copies.filter(|copy| !self.own.contains(copy));
+        self.own.iter().chain(others).cloned().collect()
+    }
+}
+
+/// The CRL cache.
+pub(crate) struct CrlCache {
+    fetcher: Fetcher,
+    /// Maximum size of one CRL, in bytes.
+    limit: usize,
+    pub(super) entries: FetchCache<String, CachedCrl, MAX_CRL_RECORDS>,
+    places: Mutex<BTreeMap<String, Place>>,
+    /// The CRLs of those places.
+    fetched: watch::Sender<FetchedCrls>,
+    /// Notified when every entry was made due.
+    refreshed: Notify,
+}
+
+impl CrlCache {
+    /// A cache for CRLs of up to `limit` bytes each.
+    pub(super) fn new(fetcher: Fetcher, limit: usize) -> Self {
+        Self {
+            fetcher,
+            limit,
+            entries: FetchCache::default(),
+            places: Mutex::default(),
+            fetched: watch::Sender::default(),
+            refreshed: Notify::new(),
+        }
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Returns the available CRLs at these URIs, with the delta CRLs that they announce. Concurrent
+    /// requests for one URI share a fetch.
+    pub(crate) async fn at(&self, uris: &[String], now: UnixMillis) -> Vec<Arc<Crl>> {
+        let all = join_all(uris.iter().map(|uri| self.with_deltas(uri, now))).await;
+        all.into_iter().flatten().collect()
+    }
+
+    /// The CRLs that are at hand, by URI.
+    pub(crate) fn fetched(&self) -> watch::Receiver<FetchedCrls> {
+        self.fetched.subscribe()
+    }
+
+    /// Fetches the given CRLs if they are due, and waits until the next one is due.
+    pub(crate) async fn follow(&self, uris: &[String], now: UnixMillis) {
+        let refreshed = self.refreshed.notified();
+        let lists = self.at(uris, now).await;
+        let mut wait = REFRESH;
+        for uri in uris.iter().chain(&delta_uris(&lists)) {
+            wait = wait.min(match self.entry(uri) {
+                Some(entry) => entry.lock().await.due.since(now),
+                None => BACK_OFF,
+            });
+        }
+        let _ = timeout(wait.max(LEAST_WAIT), refreshed).await;
+    }
+
+    /// Makes every entry due.
+    pub(super) async fn refresh(&self) {
+        self.entries.expire_all().await;
+        self.refreshed.notify_waiters();
+    }
+
+    async fn with_deltas(&self, uri: &str, now: UnixMillis) -> Vec<Arc<Crl>> {
+        let mut lists = self.one(uri, now, false).await;
+        let announced = delta_uris(&lists);
+        let deltas = join_all(announced.iter().map(|uri| self.one(uri, now, false))).await;
+        let deltas = Vec::from_iter(deltas.into_iter().flatten());
+        // The issuer has published a new complete CRL ahead of its time.
+        let lacks_base = |delta: &Arc<Crl>| !lists.iter().any(|base| delta.updates(base));
+        if deltas.iter().any(lacks_base) {
+            lists = self.one(uri, now, true).await;
+        }
+        lists.extend(deltas);
+        lists
+    }
+
+    /// The CRLs of one URI. It is fetched if it is due, or sooner if it `is_behind`.
+    async fn one(&self, uri: &str, now: UnixMillis, is_behind: bool) -> Vec<Arc<Crl>> {
+        if let Some(entry) = self.entry(uri) {
+            let mut entry = entry.lock().await;
+            let Entry { value: cached, due } = &mut *entry;
+            // A calendar that was set back must not hold up the next fetch.
+            let is_due = *due <= now || now + REFRESH < cached.looked;
+            if is_due || (is_behind && cached.looked + BACK_OFF <= now) {
+                *due = self.fetch(uri, cached, now).await;
+            }
+        }
+        self.lists(uri)
+    }
+
+    /// Fetches a CRL, and returns the time of the next fetch. After a failure the previous CRL
+    /// stays: its age is judged where it is used.
+    async fn fetch(&self, uri: &str, cached: &mut CachedCrl, now: UnixMillis) -> UnixMillis {
+        cached.looked = now;
+        let (crl, hash) = match load(&self.fetcher, uri, self.limit, cached).await {
+            Ok(loaded) => loaded,
+            Err(e) => {
+                log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
+                let text = format!("the CRL at {uri} cannot be fetched: {e}");
+                self.change(uri, |place| place.failure = Some((text, now)));
+                return now + BACK_OFF;
+            }
+        };
+        if cached.hash != hash {
+            log!(CrlLoaded, uri, "loaded a CRL");
+            let (earlier, new) = (self.lists(uri), Arc::clone(&crl));
+            let proven = move || {
+                let kept = earlier.into_iter().filter(|old| old.outlasts(&new));
+                kept.max_by_key(|old| old.this_update())
+            };
+            let proven = Task::contained("crl").spawn_blocking(proven).await;
+            let own = std::iter::once(Arc::clone(&crl)).chain(proven.ok().flatten());
+            self.change(uri, |place| place.own = own.collect());
+        }
+        let next = crl.next_update();
+        let failure = next.filter(|next| *next < now).map(|next| {
+            let hours = now.since(next).as_secs() / 3600;
+            format!("the CRL at {uri} expired {hours} hours ago, and there is no newer one")
+        });
+        self.change(uri, |place| place.failure = failure.map(|text| (text, now)));
+        (cached.crl, cached.hash) = (Some(crl), hash);
+        let until = now + if is_http(uri) { REFRESH } else { REREAD };
+        next.map_or(until, |next| until.min(next.max(now + BACK_OFF)))
+    }
+
+    /// Describes problems with the CRLs. Skips CRLs that were unused for an hour, whose CA may be
+    /// gone.
+    pub(super) fn failures(&self, now: UnixMillis) -> Vec<String> {
+        let places = self.places.lock();
+        let all = places.values().filter_map(|place| place.failure.as_ref());
+        let recent = all.filter(|(_, looked)| now <= *looked + REFRESH);
+        recent.map(|(text, _)| text.clone()).collect()
+    }
+
+    /// The CRLs that this member has fetched and verified, each with its record for the cluster.
+    pub(super) fn verified(&self) -> Vec<(CrlRecord, Arc<Crl>)> {
+        let mut all = Vec::new();
+        for (uri, place) in &*self.places.lock() {
+            all.extend(place.own.iter().filter_map(|crl| {
+                let record = CrlRecord {
+                    uri: uri.clone(),
+                    signer: crl.signer()?.to_vec(),
+                    digest: crl.digest(),
+                    this_update: crl.this_update(),
+                };
+                Some((record, Arc::clone(crl)))
+            }));
+        }
+        all
+    }
+
+    /// The CRL with this SHA-256, from whichever URI.
+    pub(super) fn with_digest(&self, digest: &[u8]) -> Option<Arc<Crl>> {
+        let fetched = self.fetched.borrow();
+        let mut all = fetched.values().flatten();
+        all.find(|crl| crl.digest() == digest).cloned()
+    }
+
+    /// Keeps the CRL that the cluster has in force, in place of its earlier version.
+    pub(super) fn adopt_copy(&self, record: &CrlRecord, crl: Arc<Crl>) {
+        self.change(&record.uri, |place| {
+            place.copies.retain(|(old, _)| !old.is_version_of(record));
+            place.copies.push((record.clone(), crl));
+        });
+    }
+
+    /// Drops the copies of which the cluster has no version any more.
+    pub(super) fn release_copies(&self, in_force: &[CrlRecord]) {
+        let uris = Vec::from_iter(self.places.lock().keys().cloned());
+        for uri in uris {
+            self.change(&uri, |place| {
+                let copies = &mut place.copies;
+                copies.retain(|(own, _)| in_force.iter().any(|record| record.is_version_of(own)));
+            });
+        }
+    }
+
+    /// The CRLs at hand of which the cluster has a later version, while this member lacks that.
+    pub(super) fn outdated(&self, in_force: &[CrlRecord]) -> Vec<Arc<Crl>> {
+        let fetched = self.fetched.borrow();
+        let mut all = Vec::new();
+        for record in in_force {
+            let lists = fetched.get(&record.uri).map_or(&[][..], Vec::as_slice);
+            if lists.iter().all(|crl| crl.digest() != record.digest) {
+                let older = lists.iter().filter(|crl| {
+                    crl.this_update() < record.this_update
+                        && crl.signer().is_none_or(|key| key == record.signer)
+                });
+                all.extend(older.cloned());
+            }
+        }
+        all
+    }
+
+    fn lists(&self, uri: &str) -> Vec<Arc<Crl>> {
+        self.fetched.borrow().get(uri).cloned().unwrap_or_default()
+    }
+
+    /// Changes what is known of a URI, and tells the watchers if its CRLs differ.
+    fn change(&self, uri: &str, change: impl FnOnce(&mut Place)) {
+        let mut places = self.places.lock();
+        let place = places.entry(uri.to_owned()).or_default();
+        change(place);
+        let lists = place.lists();
+        if lists.is_empty() && place.failure.is_none() {
+            places.remove(uri);
+        }
+        self.fetched.send_if_modified(|all| {
+            let before = all.remove(uri).unwrap_or_default();
+            let has_changed = before != lists;
+            if !lists.is_empty() {
+                all.insert(uri.to_owned(), lists);
+            }
+            has_changed
+        });
+    }
+
+    fn entry(&self, uri: &str) -> Option<SharedEntry<CachedCrl>> {
+        self.entries.entry(&uri.to_owned(), |evicted| {
+            self.change(evicted, |place| {
+                (place.own, place.failure) = (Vec::new(), None)
+            });
+        })
+    }
+}
+
+/// The URIs of the delta CRLs that these CRLs announce, each once.
+fn delta_uris(lists: &[Arc<Crl>]) -> Vec<String> {
+    let mut all = Vec::from_iter(lists.iter().flat_map(|crl| crl.delta_uris()).cloned());
+    all.sort_unstable();
+    all.dedup();
+    all
+}
+
+/// The reason a CRL could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CrlLoadError {
+    #[error("{0}")]
+    File(#[from] std::io::Error),
+    #[error("{0}")]
+    Fetch(#[from] FetchError),
+    #[error("the CRL is longer than {0} bytes, which is crl_bytes of [limits]")]
+    TooLong(usize),
+    #[error("the data is not a usable CRL: {0}")]
+    Malformed(String),
+    #[error("only http://, https:// and file: are supported")]
+    Scheme,
+}
+
+/// Returns the CRL at a URI and the hash of its bytes.
+pub(super) async fn load(
+    fetcher: &Fetcher,
+    uri: &str,
+    limit: usize,
+    cached: &CachedCrl,
+) -> Result<(Arc<Crl>, Vec<u8>), CrlLoadError> {
+    let bytes = if let Some(path) = uri.strip_prefix("file:") {
+        let path = path.strip_prefix("//").unwrap_or(path);
+        if fs::metadata(path).await?.len() > limit as u64 {
+            return Err(CrlLoadError::TooLong(limit));
+        }
+        fs::read(path).await?
+    } else if is_http(uri) {
+        fetcher.get(uri, limit).await.map_err(|error| match error {
+            FetchError::Http(RequestError::TooLong) => CrlLoadError::TooLong(limit),
+            error => error.into(),
+        })?
+    } else {
+        return Err(CrlLoadError::Scheme);
+    };
+    let known = cached.crl.clone();
+    let known_hash = cached.hash.clone();
+    let parse = move || {
+        let hash = digest::digest(&digest::SHA256, &bytes).as_ref().to_vec();
+        match known.filter(|_| hash == known_hash) {
+            Some(crl) => Ok((crl, hash)),
+            None => Crl::parse(&bytes).map(|crl| (Arc::new(crl), hash)),
+        }
+    };
+    let parsed = Task::contained("crl").spawn_blocking(parse).await;
+    let parsed = parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))?;
+    parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))
+}

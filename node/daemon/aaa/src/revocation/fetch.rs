@@ -1,0 +1,175 @@
+//! One request for a CRL or an OCSP response, bounded in time and size.
+
+use crate::Connections;
+use bytes::Bytes;
+use evergate_gateway::log::ReplicatedLog;
+use evergate_handle::https::{self, host_anchors};
+use evergate_http::client::{self, RequestError, Stream};
+use evergate_tasks::Task;
+use hyper::{Method, Request, Response, StatusCode, header};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{net::TcpStream, time::timeout};
+use url::Url;
+
+evergate_catalog::limits! {
+    /// Timeout of an HTTP request for a CRL or an OCSP response. The peer whose certificate is
+    /// being checked is waiting.
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Bytes that the download of a long CRL must receive every 5 s. A peer is waiting; the total
+    /// length is limited by `crl_bytes` of `[limits]`.
+    const MIN_PROGRESS: usize = 1_048_576;
+
+    /// Redirects that are followed for a CRL or an OCSP response. Both are signed, so their origin
+    /// does not matter.
+    const MAX_REDIRECTS: usize = 4;
+}
+
+/// The reason a fetch failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("not an HTTP or HTTPS URI")]
+    Uri,
+    #[error("no answer within {TIMEOUT:?}")]
+    Timeout,
+    #[error("cannot connect: {0}")]
+    Connect(#[from] std::io::Error),
+    #[error("{0}")]
+    Http(#[from] RequestError),
+    #[error("the server answers {0}")]
+    Status(u16),
+    #[error("TLS fails: {0}")]
+    Tls(String),
+    #[error("the server redirects more than {MAX_REDIRECTS} times")]
+    Redirects,
+}
+
+/// Content type and body of a POST.
+type PostBody = (&'static str, Bytes);
+
+/// Makes the requests.
+#[derive(Clone)]
+pub(super) struct Fetcher {
+    connections: Arc<dyn Connections>,
+    /// Has the policy, whose CAs may have certified their own servers.
+    log: ReplicatedLog,
+}
+
+impl Fetcher {
+    pub(super) fn new(connections: Arc<dyn Connections>, log: ReplicatedLog) -> Self {
+        Self { connections, log }
+    }
+
+    /// Sends a GET and returns the response body, up to `limit` bytes.
+    pub(super) async fn get(&self, uri: &str, limit: usize) -> Result<Vec<u8>, FetchError> {
+        self.bounded(uri, None, limit).await
+    }
+
+    /// Sends a POST with this content type and returns the response body, up to `limit` bytes.
+    pub(super) async fn post(
+        &self,
+        uri: &str,
+        kind: &'static str,
+        body: Vec<u8>,
+        limit: usize,
+    ) -> Result<Vec<u8>, FetchError> {
+        self.bounded(uri, Some((kind, body.into())), limit).await
+    }
+
+    async fn bounded(
+        &self,
+        uri: &str,
+        content: Option<PostBody>,
+        limit: usize,
+    ) -> Result<Vec<u8>, FetchError> {
+        let received = AtomicUsize::new(0);
+        let exchange = self.redirected(uri, content, limit, &received);
+        tokio::pin!(exchange);
+        let mut due = MIN_PROGRESS;
+        loop {
+            match timeout(TIMEOUT, &mut exchange).await {
+                Ok(answer) => return answer,
+                Err(_) if received.load(Ordering::Relaxed) < due => {
+                    return Err(FetchError::Timeout);
+                }
+                Err(_) => due = received.load(Ordering::Relaxed) + MIN_PROGRESS,
+            }
+        }
+    }
+
+    /// A POST stays one after any redirect, since a responder has no use for an empty GET.
+    async fn redirected(
+        &self,
+        uri: &str,
+        content: Option<PostBody>,
+        limit: usize,
+        received: &AtomicUsize,
+    ) -> Result<Vec<u8>, FetchError> {
+        let mut url = Url::parse(uri).map_err(|_| FetchError::Uri)?;
+        for _ in 0..=MAX_REDIRECTS {
+            let response = self
+                .exchange(&url, content.clone(), limit, received)
+                .await?;
+            let status = response.status();
+            if status == StatusCode::OK {
+                return Ok(response.into_body().into());
+            }
+            let location = response.headers().get(header::LOCATION);
+            let location = location.filter(|_| status.is_redirection());
+            let location = location.ok_or(FetchError::Status(status.as_u16()))?;
+            let next = url.join(&String::from_utf8_lossy(location.as_bytes()));
+            url = next.map_err(|_| FetchError::Uri)?;
+        }
+        Err(FetchError::Redirects)
+    }
+
+    async fn exchange(
+        &self,
+        url: &Url,
+        content: Option<PostBody>,
+        limit: usize,
+        received: &AtomicUsize,
+    ) -> Result<Response<Bytes>, FetchError> {
+        let has_tls = match url.scheme() {
+            "http" => false,
+            "https" => true,
+            _ => return Err(FetchError::Uri),
+        };
+        let host = url.host_str().ok_or(FetchError::Uri)?;
+        let host = host.trim_matches(['[', ']']);
+        let port = url.port_or_known_default().ok_or(FetchError::Uri)?;
+        let mut request = Request::builder().uri(url.as_str());
+        let mut body = Bytes::new();
+        if let Some((kind, content)) = content {
+            request = request
+                .method(Method::POST)
+                .header(header::CONTENT_TYPE, kind);
+            body = content;
+        }
+        let request = request.body(body).map_err(|_| FetchError::Uri)?;
+        let tcp = self.connections.connect(host.to_owned(), port).await?;
+        let stream = if has_tls {
+            self.secured(host, tcp).await.map_err(FetchError::Tls)?
+        } else {
+            Box::new(tcp)
+        };
+        Ok(client::send(stream, request, limit, received).await?)
+    }
+
+    /// Starts TLS with a server that a CA of the host or of the policy has certified.
+    async fn secured(&self, host: &str, tcp: TcpStream) -> Result<Box<dyn Stream>, String> {
+        let of_host = Task::contained("host-anchors").spawn_blocking(host_anchors);
+        let mut anchors = of_host.await.unwrap_or_default();
+        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        anchors.extend(policy.all_authorities().map(|ca| ca.certificate.clone()));
+        let connector = https::Connector::trusting(anchors).map_err(|e| e.to_string())?;
+        let tls = connector.connect(host, tcp).await;
+        tls.map_err(|e| e.to_string())
+    }
+}

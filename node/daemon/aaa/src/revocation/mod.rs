@@ -1,0 +1,241 @@
+//! The status of peers' certificates, from CRLs (RFC 5280 §5) and OCSP responders (RFC 6960). What
+//! one member verifies is committed, so that no takeover or restart forgets it (invariant 20).
+//!
+//! URIs come only from the configuration, from certificates with a validated chain, and from the
+//! CRLs there. Unauthenticated peers thus cannot make a member connect to arbitrary hosts.
+
+mod cache;
+mod complaints;
+mod copies;
+mod crls;
+mod fetch;
+mod held;
+mod ocsp;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use crate::Connections;
+use complaints::Complaints;
+use crls::CrlCache;
+use evergate_gateway::log::ReplicatedLog;
+use evergate_ike::certificate::{
+    CertificateError, CertificateRef, CertificateStatus, Crl, RevocationCheck, RevocationData,
+    RevocationSources, StatusSource,
+};
+use evergate_model::UnixMillis;
+use evergate_state::{Command, State};
+use evergate_sync::Mutex;
+use evergate_tasks::Task;
+use fetch::Fetcher;
+use held::HeldCrls;
+use ocsp::OcspCache;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+evergate_catalog::limits! {
+    /// Maximum cache time of a fetched CRL or OCSP response. New revocations should take effect
+    /// soon.
+    const REFRESH: Duration = Duration::from_secs(3600);
+    /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
+    const BACK_OFF: Duration = Duration::from_secs(30);
+    /// Time that the refusal of a revoked peer waits for the commit of the revocation. A member
+    /// without a majority must refuse the peer too.
+    const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+}
+
+/// All that a member knows about revocations.
+pub(crate) struct Revocations {
+    pub(crate) crls: CrlCache,
+    pub(crate) held: HeldCrls,
+    responders: OcspCache,
+    complaints: Complaints,
+    log: ReplicatedLog,
+    connections: Arc<dyn Connections>,
+    /// Whether the copies on the disk have been read.
+    is_restored: watch::Sender<bool>,
+    /// Notified when a check may have verified a CRL.
+    examined: Notify,
+    /// The calendar time of the last reload. Responses from before it are due.
+    reloaded_at: Mutex<UnixMillis>,
+    reloads: watch::Sender<()>,
+}
+
+/// The revocation data for some paths.
+#[derive(Clone)]
+pub(crate) struct Evidence {
+    fetched: Vec<Arc<Crl>>,
+    outdated: Vec<Arc<Crl>>,
+    held: Vec<Arc<Crl>>,
+    answers: Vec<CertificateStatus>,
+}
+
+/// The result of a check.
+pub(crate) struct Findings {
+    result: Result<(), CertificateError>,
+    statuses: Vec<CertificateStatus>,
+    complaints: Vec<(CertificateRef, Vec<String>)>,
+}
+
+impl Revocations {
+    /// `crl_bytes` is the maximum size of one CRL.
+    pub(crate) fn new(
+        log: ReplicatedLog,
+        connections: Arc<dyn Connections>,
+        crl_bytes: usize,
+    ) -> Self {
+        let fetcher = Fetcher::new(Arc::clone(&connections), log.clone());
+        Self {
+            crls: CrlCache::new(fetcher.clone(), crl_bytes),
+            held: HeldCrls::default(),
+            responders: OcspCache::new(fetcher),
+            complaints: Complaints::default(),
+            log,
+            connections,
+            is_restored: watch::Sender::default(),
+            examined: Notify::new(),
+            reloaded_at: Mutex::default(),
+            reloads: watch::Sender::default(),
+        }
+    }
+
+    /// Queries OCSP responders first, since their responses are small and fresh, and falls back to
+    /// CRLs.
+    pub(crate) async fn gather(&self, sources: &RevocationSources, now: UnixMillis) -> Evidence {
+        let answers = self.answers(sources, now).await;
+        let is_settled = |certificate: &CertificateRef| {
+            let mut said = answers.iter().filter(|answer| answer.of == *certificate);
+            // Only a CRL can end the hold that a CRL has announced.
+            !(said.clone()).any(|s| s.source == StatusSource::Crl && s.revoked)
+                && said.any(|s| s.source == StatusSource::Ocsp && now <= s.until)
+        };
+        let held = self.held.all(&sources.held_crls).await;
+        let mut uris = Vec::new();
+        if !sources.certificates.iter().all(is_settled) {
+            uris.clone_from(&sources.crl_uris);
+            uris.extend(held.iter().flat_map(|crl| crl.delta_uris()).cloned());
+        }
+        if self.log.read(|state| !state.crls().is_empty()) {
+            // The sender lives as long as `self`.
+            let _ = self.is_restored.subscribe().wait_for(|so| *so).await;
+        }
+        let fetched = self.crls.at(&uris, now).await;
+        let in_force = self.log.read(|state| Arc::clone(state.crls()));
+        Evidence {
+            outdated: self.crls.outdated(&in_force),
+            fetched,
+            held,
+            answers,
+        }
+    }
+
+    /// What the cluster has about the certificates, and the responses of OCSP where it has no
+    /// recent one.
+    async fn answers(
+        &self,
+        sources: &RevocationSources,
+        now: UnixMillis,
+    ) -> Vec<CertificateStatus> {
+        let mut all: Vec<CertificateStatus> = self.log.read(|state| {
+            let certificates = sources.certificates.iter();
+            certificates
+                .flat_map(|c| state.statuses().about(*c))
+                .collect()
+        });
+        let reloaded_at = *self.reloaded_at.lock();
+        let is_recent = |status: &CertificateStatus| {
+            status.source == StatusSource::Ocsp
+                && status.checked > reloaded_at
+                && (status.checked..status.until.min(status.checked + REFRESH)).contains(&now)
+        };
+        let mut queries = sources.ocsp_queries.clone();
+        queries.retain(|query| !all.iter().any(|s| s.of == query.of && is_recent(s)));
+        all.extend(self.responders.ask(&queries, now).await);
+        all
+    }
+
+    /// Tells the cluster what a check has found, and returns the result of that check.
+    pub(crate) async fn conclude(
+        &self,
+        findings: Findings,
+        now: UnixMillis,
+    ) -> Result<(), CertificateError> {
+        let Findings {
+            result,
+            mut statuses,
+            complaints,
+        } = findings;
+        self.examined.notify_one();
+        self.complaints.note(complaints, now);
+        (self.log).read(|state: &State| statuses.retain(|s| state.statuses().is_news(s)));
+        if statuses.is_empty() {
+            return result;
+        }
+        let has_revocation = statuses.iter().any(|status| status.revoked);
+        // What is not committed is still news at the next check.
+        let noted = self.log.propose(Command::NoteStatuses(statuses));
+        let noted = timeout(COMMIT_TIMEOUT, noted);
+        if has_revocation {
+            let _ = noted.await;
+        } else {
+            Task::contained("certificate-statuses").spawn(noted);
+        }
+        result
+    }
+
+    /// Makes every CRL and response due.
+    pub(crate) async fn refresh(&self, now: UnixMillis) {
+        *self.reloaded_at.lock() = now;
+        self.crls.refresh().await;
+        self.responders.refresh().await;
+        self.reloads.send_replace(());
+    }
+
+    /// Changes with each [refresh](Self::refresh).
+    pub(crate) fn reloads(&self) -> watch::Receiver<()> {
+        self.reloads.subscribe()
+    }
+
+    /// Describes the servers that give nothing current.
+    pub(crate) fn outages(&self, now: UnixMillis) -> Vec<String> {
+        [self.crls.failures(now), self.responders.failures(now)].concat()
+    }
+
+    /// Describes the other reasons why certificates have no status.
+    pub(crate) fn complaints(&self, now: UnixMillis) -> Vec<String> {
+        self.complaints.current(now)
+    }
+}
+
+impl Evidence {
+    /// Calls a function with all data.
+    pub(crate) fn with<T>(&self, use_it: impl FnOnce(RevocationData<'_>) -> T) -> T {
+        self.with_lists(self.fetched.iter().chain(&self.held), use_it)
+    }
+
+    fn with_lists<'a, T>(
+        &self,
+        lists: impl Iterator<Item = &'a Arc<Crl>>,
+        use_it: impl FnOnce(RevocationData<'_>) -> T,
+    ) -> T {
+        use_it(RevocationData {
+            crls: &Vec::from_iter(lists.map(|crl| &**crl)),
+            outdated: &Vec::from_iter(self.outdated.iter().map(|crl| &**crl)),
+            answers: &self.answers,
+        })
+    }
+
+    /// Runs a check. It may verify the signatures of long CRLs.
+    pub(crate) fn examine(&self, check: &RevocationCheck, now: UnixMillis) -> Findings {
+        // The policy's CRLs are replicated already, and a rollback may take one back.
+        let mut statuses = self.with_lists(self.fetched.iter(), |known| check.verdicts(known, now));
+        statuses.extend(&self.answers);
+        self.with(|known| Findings {
+            result: check.run(known, now),
+            complaints: check.complaints(known, now),
+            statuses,
+        })
+    }
+}

@@ -1,0 +1,53 @@
+//! The member's connections, as the checks of peers' credentials need them.
+
+use crate::marked;
+use evergate_aaa::Connections;
+use evergate_cluster::raft::Cluster;
+use evergate_proto::forward::{
+    CallRequest, CrlPieceRequest, call_reply::Result as Answer, call_request::Call,
+};
+use futures::{FutureExt, future::BoxFuture};
+use std::{io, time::Duration};
+use tokio::net::TcpStream;
+
+/// Time in which a member must send a piece of a CRL.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct MemberConnections(pub(crate) Cluster);
+
+impl Connections for MemberConnections {
+    fn connect(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<TcpStream>> {
+        async move { marked::connect_for_revocation((&host, port)).await }.boxed()
+    }
+
+    fn mark(&self) -> u32 {
+        marked::current()
+    }
+
+    fn members(&self) -> Vec<String> {
+        let serving = self.0.serving_members().into_iter();
+        let others = serving.filter(|member| member.id != self.0.id());
+        others.map(|member| member.name).collect()
+    }
+
+    fn crl_piece(
+        &self,
+        member: String,
+        digest: [u8; 32],
+        offset: usize,
+    ) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let cluster = self.0.clone();
+        let call = Some(Call::CrlPiece(CrlPieceRequest {
+            digest: digest.to_vec(),
+            offset: offset as u64,
+        }));
+        let asked = async move {
+            let reply = cluster.forward(&member, CallRequest { call }, PIECE_TIMEOUT);
+            match reply.await.ok()?.result? {
+                Answer::CrlPiece(piece) => Some(piece.bytes),
+                _ => None,
+            }
+        };
+        asked.boxed()
+    }
+}

@@ -1,0 +1,67 @@
+//! What members have verified about peers' certificates (invariant 20): the status of single
+//! certificates, and the CRLs that are in force. The CRLs themselves are too long for the log, so
+//! each member keeps copies.
+
+use crate::{command::Outcome, limits::MAX_CRL_RECORDS, state::State};
+use evergate_ike::certificate::{CertificateStatus, Statuses};
+use evergate_model::UnixMillis;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The latest CRL that a member has found at a URI and verified with a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrlRecord {
+    /// Where the CRL is published.
+    pub uri: String,
+    /// The issuer's key, as SubjectPublicKeyInfo in DER.
+    pub signer: Vec<u8>,
+    /// SHA-256 of the CRL in DER.
+    pub digest: [u8; 32],
+    /// The issuer's date of the CRL.
+    pub this_update: UnixMillis,
+}
+
+impl CrlRecord {
+    /// Whether two records are about versions of the same CRL.
+    pub fn is_version_of(&self, other: &Self) -> bool {
+        (&self.uri, &self.signer) == (&other.uri, &other.signer)
+    }
+}
+
+impl State {
+    /// The statements of issuers about certificates that peers have presented.
+    pub fn statuses(&self) -> &Statuses {
+        &self.body.statuses
+    }
+
+    /// The CRLs in force, the one that was noted last at the end.
+    pub fn crls(&self) -> &Arc<Vec<CrlRecord>> {
+        &self.body.crls
+    }
+
+    pub(crate) fn note_statuses(&mut self, statuses: &[CertificateStatus]) -> Outcome {
+        let calendar = self.calendar_time(self.clock());
+        for status in statuses {
+            self.body.statuses.note(*status, calendar);
+        }
+        Outcome::Applied
+    }
+
+    /// Puts a CRL in force, unless a later version is.
+    pub(crate) fn note_crl(&mut self, new: &CrlRecord) -> Outcome {
+        let is_later = |known: &CrlRecord| known.this_update > new.this_update;
+        let all = Arc::make_mut(&mut self.body.crls);
+        if all
+            .iter()
+            .any(|old| old.is_version_of(new) && is_later(old))
+        {
+            return Outcome::Applied;
+        }
+        all.retain(|old| !old.is_version_of(new));
+        if all.len() >= MAX_CRL_RECORDS {
+            all.remove(0);
+        }
+        all.push(new.clone());
+        Outcome::Applied
+    }
+}
