@@ -38,7 +38,7 @@ fn is_usable(config: &ClusterConfig, name: &str) -> bool {
 
 /// A certificate for the member's key, in PEM.
 fn certify(config: &ClusterConfig, ca_key: &Path, name: &str) -> anyhow::Result<String> {
-    let key = fs::read_to_string(&config.key).map(Zeroizing::new);
+    let key = fs::read(&config.key).map(Zeroizing::new);
     let key = key.with_context(|| config.key.display().to_string())?;
     let authority = PemPair::read(&config.ca, ca_key)?;
     Ok(pki::certify_member(&authority, name, &key)?)

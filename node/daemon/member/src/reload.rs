@@ -12,7 +12,6 @@ use evergate_host::until_tick;
 use evergate_ike::certificate::Certificate;
 use evergate_interconnect::{TlsCredentials, TlsError};
 use evergate_model::UnixMillis;
-use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     fs, io,
     os::unix::fs::MetadataExt,
@@ -179,8 +178,8 @@ fn note_expiry(coordinator: &Coordinator, config: &ClusterConfig) {
 
 /// Returns the validity period of each certificate.
 fn periods(pem: &[u8]) -> Vec<(UnixMillis, UnixMillis)> {
-    let all = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
-    let parsed = all.filter_map(|der| Certificate::parse(&der).ok());
+    let all = evergate_files::certificates(pem).unwrap_or_default();
+    let parsed = all.iter().filter_map(|der| Certificate::parse(der).ok());
     parsed.map(|c| (c.not_before, c.not_after)).collect()
 }
 

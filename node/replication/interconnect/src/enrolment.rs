@@ -21,7 +21,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{CryptoProvider, verify_tls13_signature, verify_tls13_signature_with_raw_key},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
     sign::CertifiedKey,
     version::TLS13,
@@ -120,7 +120,7 @@ impl Invitation {
         request: &[u8],
     ) -> io::Result<Zeroizing<Vec<u8>>> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(io::Error::other)?;
+        let key = evergate_files::private_key(key)?;
         let key = provider
             .key_provider
             .load_private_key(key)

@@ -5,29 +5,18 @@
 //! not cut the members off from each other.
 
 use crate::tls_error::TlsError;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
+use rustls::pki_types::CertificateDer;
 use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
-
-/// The first byte of a file in DER.
-const SEQUENCE: u8 = 0x30;
 
 /// The CRLs that a member applies to the certificates of members.
 #[derive(Debug, Default)]
 pub(crate) struct Revoked(Vec<CertRevocationList<'static>>);
 
 impl Revoked {
-    /// Parses CRLs in PEM, or one in DER.
+    /// Parses the CRLs of a file.
     pub(crate) fn parse(file: &[u8]) -> Result<Self, TlsError> {
         let unreadable = |why: String| TlsError::Unreadable("crl", why);
-        let lists = match file.first() {
-            Some(&SEQUENCE) => vec![file.to_vec().into()],
-            _ => CertificateRevocationListDer::pem_slice_iter(file)
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|e| unreadable(e.to_string()))?,
-        };
-        if lists.is_empty() {
-            return Err(unreadable("the file contains no CRL".into()));
-        }
+        let lists = evergate_files::crls(file).map_err(|e| unreadable(e.to_string()))?;
         let parsed = lists.iter().map(|der| {
             let list = OwnedCertRevocationList::from_der(der);
             list.map(Into::into).map_err(|e| unreadable(e.to_string()))

@@ -15,7 +15,7 @@ use rustls::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     server::WebPkiClientVerifier,
     version::TLS13,
 };
@@ -237,7 +237,7 @@ impl TlsCredentials {
             return Err(TlsError::PathLength);
         }
         let key = || {
-            PrivateKeyDer::from_pem_slice(&self.key)
+            evergate_files::private_key(&self.key)
                 .map_err(|e| TlsError::Unreadable("key", e.to_string()))
         };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -351,9 +351,7 @@ fn no_certificate() -> TlsError {
 }
 
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|e| TlsError::Unreadable(what, e.to_string()))
+    evergate_files::certificates(pem).map_err(|e| TlsError::Unreadable(what, e.to_string()))
 }
 
 /// Whether a certificate has a URI but no DNS name, as those for callers of the API do.

@@ -140,11 +140,11 @@ pub(crate) fn read_file(path: &Path) -> Result<Zeroizing<String>, TokenError> {
         let path = path.to_owned();
         return Err(TokenError::TooOpen { path, mode });
     }
-    let mut text = Zeroizing::new(String::with_capacity(1024));
+    let mut bytes = Zeroizing::new(Vec::with_capacity(1024));
     file.take(MAX_FILE)
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .map_err(failed)?;
-    Ok(text)
+    evergate_files::text(&bytes).map_err(|error| failed(error.into()))
 }
 
 impl fmt::Debug for JoinToken {

@@ -2,12 +2,12 @@
 
 use crate::{
     Severity,
-    private_key::{is_pkcs12, read_bundle},
+    private_key::{PrivateKeyError, is_pkcs12, read_bundle},
     stored::StoredValue,
     validator::Validator,
 };
+use evergate_files::{Fault, Kind, secret_line};
 use evergate_ike::certificate::Certificate;
-use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
     collections::BTreeMap,
     fs,
@@ -22,26 +22,6 @@ evergate_catalog::limits! {
     /// Length of a file of certificates, keys or a secret, in bytes. It becomes part of the policy.
     const MAX_FILE: u64 = 1_048_576;
 }
-
-/// The beginnings of PEM labels that people take for certificates, and the advice for each.
-const NOT_CERTIFICATES: [(&str, &str); 6] = [
-    ("CERTIFICATE REQUEST", REQUEST),
-    ("NEW CERTIFICATE REQUEST", REQUEST),
-    ("PKCS7", PKCS7),
-    (
-        "TRUSTED CERTIFICATE",
-        "the file has OpenSSL's trust settings; convert it with \"openssl x509 -clrtrust\"",
-    ),
-    (
-        "PUBLIC KEY",
-        "the file is a public key, which belongs in pubkeys",
-    ),
-    ("X509 CRL", "the file is a CRL, which belongs in crl"),
-];
-const REQUEST: &str = "the file is a certificate signing request, which a CA has yet to sign";
-const PKCS7: &str = "the file is PKCS #7; convert it with \"openssl pkcs7 -print_certs\"";
-/// The content type of signed data (RFC 5652 §5.1) in DER, with which a `.p7b` file begins.
-const SIGNED_DATA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02";
 
 /// The contents of the files that a document names, by their resolved paths.
 pub type NamedFiles = BTreeMap<PathBuf, Zeroizing<Vec<u8>>>;
@@ -110,6 +90,26 @@ impl Validator<'_> {
         self.file(file).map(Zeroizing::new)
     }
 
+    /// Reads a file with a password or another secret that is one line of text.
+    pub(crate) fn secret_text(&mut self, file: &Spanned<PathBuf>) -> Option<Zeroizing<String>> {
+        let line = secret_line(&self.private_file(file)?);
+        let path = self.map.path(file);
+        match line {
+            Ok(line) => {
+                if let Some(remark) = line.remark {
+                    let what = format!("{} {remark}", path.display());
+                    self.problem(file.span(), Severity::Warning, what);
+                }
+                Some(line.text)
+            }
+            Err(error) => {
+                let what = format!("{} cannot be used: {error}", path.display());
+                self.error(file.span(), what);
+                None
+            }
+        }
+    }
+
     /// Resolves the path of a file with a secret, and warns if everybody may read it.
     pub(crate) fn private_path(&mut self, file: &Spanned<PathBuf>) -> PathBuf {
         let path = self.map.path(file);
@@ -135,7 +135,7 @@ impl Validator<'_> {
             && self.file(file).is_some_and(|bytes| is_pkcs12(&bytes))
     }
 
-    /// All certificates of a file in PEM or PKCS #12, or the one in DER.
+    /// All certificates of a file in PEM, DER or PKCS #12.
     pub(crate) fn certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
         let path = self.map.path(file);
         let stored = self.stored(file, StoredValue::certificates);
@@ -164,51 +164,38 @@ pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-/// The offset of a part of a file.
-pub(crate) fn find(bytes: &[u8], part: impl AsRef<[u8]>) -> Option<usize> {
-    let part = part.as_ref();
-    bytes.windows(part.len()).position(|window| window == part)
-}
-
 /// The certificates in a file, in DER; at least one.
 ///
 /// # Errors
 /// A description of what the file has instead.
 pub fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
-    let bytes = without_bom(bytes);
-    let all = if is_pkcs12(bytes) {
-        let bundle = read_bundle("", bytes, None).map_err(|_| {
-            "the file is PKCS #12, expected a [secrets.NAME] table with this file and its \
-                 passphrase"
-        })?;
-        bundle.certificates
-    } else if bytes.starts_with(b"\x30") && find(bytes, "-----BEGIN ").is_none() {
-        if find(bytes, SIGNED_DATA).is_some_and(|at| at <= 5) {
-            return Err(PKCS7.to_owned());
-        }
-        vec![bytes.to_vec()]
-    } else {
-        let all = CertificateDer::pem_slice_iter(bytes).map(|c| c.map(|c| c.to_vec()));
-        all.collect::<Result<_, _>>().map_err(|e| e.to_string())?
-    };
-    match all.is_empty() {
-        true => Err(instead_of_certificate(bytes).to_owned()),
-        false => Ok(all),
+    if is_pkcs12(bytes) {
+        return match read_bundle("", bytes, None) {
+            Ok(bundle) if bundle.certificates.is_empty() => {
+                Err("the PKCS #12 file has no certificate".to_owned())
+            }
+            Ok(bundle) => Ok(bundle.certificates),
+            Err(PrivateKeyError::NoPassphrase) => {
+                let what = "the file is PKCS #12, expected a [secrets.NAME] table with this file \
+                            and its passphrase";
+                Err(what.to_owned())
+            }
+            Err(error) => Err(error.to_string()),
+        };
     }
-}
-
-/// Describes what a file without a certificate holds.
-fn instead_of_certificate(bytes: &[u8]) -> &'static str {
-    let has = |label: &str| find(bytes, format!("-----BEGIN {label}")).is_some();
-    match NOT_CERTIFICATES.iter().find(|(label, _)| has(label)) {
-        Some((_, what)) => what,
-        None if find(bytes, "PRIVATE KEY-----").is_some() => {
-            "the file is a private key, which belongs in a [secrets.NAME] table"
-        }
-        None if bytes.trim_ascii().is_empty() => "the file is empty",
-        None if bytes.starts_with(b"\xff\xfe") => "the file is in UTF-16; save it as UTF-8",
-        None => "the file has no certificate in PEM, DER or PKCS #12",
-    }
+    let all = evergate_files::certificates(bytes).map_err(|error| {
+        let Fault::Other { found, .. } = error.fault else {
+            return error.to_string();
+        };
+        let place = match found {
+            Kind::PublicKey => "pubkeys",
+            Kind::Crl => "crl",
+            Kind::PrivateKey | Kind::EncryptedKey => "a [secrets.NAME] table",
+            _ => return error.to_string(),
+        };
+        format!("the file is {found}, which belongs in {place}")
+    })?;
+    Ok(all.iter().map(|der| der.to_vec()).collect())
 }
 
 #[cfg(test)]

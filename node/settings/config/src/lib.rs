@@ -77,9 +77,10 @@ pub use tables::{
     limits::LimitsTable,
     member::{HookMode, MemberTable, ResolverKind, UplinkCheck},
     telemetry::{OtlpEndpoint, TelemetryTable},
-    user::unknown_group,
+    user::{NT_HASH_PREFIX, unknown_group},
 };
 pub use templates::{TEMPLATES, with_inherited};
+pub use validator::MAX_NAME;
 pub use values::texts::https_origin;
 
 use document::ConfigFile;

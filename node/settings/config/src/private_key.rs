@@ -1,8 +1,8 @@
 //! Private keys, read from files.
 
 mod encrypted;
+mod pkcs12;
 
-use crate::files::{find, without_bom};
 use aws_lc_rs::{
     encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der},
     signature::{
@@ -11,18 +11,26 @@ use aws_lc_rs::{
         KeyPair, RsaKeyPair,
     },
 };
+use evergate_files::{
+    ContentError, Kind,
+    pem::{Part, parts},
+};
 use evergate_ike::{
     policy::PrivateKey,
     signature::{KeyKind, MlDsa},
 };
 use evergate_model::Secret;
-use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef, SecretDocument, der::AnyRef};
-use rustls_pki_types::pem::{PemObject, SectionKind};
-use zeroize::Zeroizing;
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef};
 
 /// An error reading a private key. Contains no key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrivateKeyError {
+    /// The file cannot be split into its parts.
+    #[error(transparent)]
+    Content(#[from] ContentError),
+    /// The file holds several keys.
+    #[error("the file has several private keys, expected one")]
+    SeveralKeys,
     /// The file holds no key that we know.
     #[error(
         "the file holds no private key in PEM or DER (PKCS #8, PKCS #1 or SEC 1), or in PKCS #12"
@@ -42,6 +50,21 @@ pub enum PrivateKeyError {
         "the key cannot be decrypted: the passphrase is wrong, or the encryption is not supported"
     )]
     Decryption,
+    /// The MAC of a PKCS #12 file does not match.
+    #[error("the passphrase is wrong")]
+    WrongPassphrase,
+    /// Decryption failed with a passphrase that is not text.
+    #[error(
+        "the passphrase is wrong: one that begins with 0x or 0s is decoded, so write such a text \
+         in hexadecimal"
+    )]
+    DecodedPassphrase,
+    /// A PKCS #12 file cannot be opened, whatever the passphrase.
+    #[error(
+        "the PKCS #12 file is damaged, or its encryption is not supported; convert it with \
+         \"openssl pkcs12\""
+    )]
+    Unsupported,
     /// The key type is not supported.
     #[error(
         "the key is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or \
@@ -81,87 +104,67 @@ pub(crate) fn read_bundle(
     file: &[u8],
     passphrase: Option<&Secret>,
 ) -> Result<Bundle, PrivateKeyError> {
-    let file = without_bom(file);
+    let all = parts(file)?;
+    let mut keys = Vec::from_iter(all.iter().filter(|part| {
+        use Kind::{EncryptedKey, Pkcs12, PrivateKey, SshKey};
+        matches!(part.kind, PrivateKey | EncryptedKey | Pkcs12 | SshKey)
+    }));
+    keys.dedup_by(|a, b| a.der == b.der);
+    let is_public = |part: &Part| matches!(part.kind, Kind::Certificate | Kind::PublicKey);
+    let part = match keys[..] {
+        [part] => part,
+        [] if all.iter().any(is_public) => return Err(PrivateKeyError::Public),
+        [] => return Err(PrivateKeyError::NoKey),
+        _ => return Err(PrivateKeyError::SeveralKeys),
+    };
     let passphrase = passphrase.map(Secret::expose);
-    if is_pkcs12(file) {
-        let opened = encrypted::pkcs12(file, passphrase.unwrap_or_default());
-        let (key, certificates) = opened.ok_or(match passphrase {
-            Some(_) => PrivateKeyError::Decryption,
+    let is_text = |bytes| str::from_utf8(bytes).is_ok_and(|text| !text.contains(char::is_control));
+    of_part(name, part, passphrase.unwrap_or_default()).map_err(|error| match error {
+        PrivateKeyError::Decryption | PrivateKeyError::WrongPassphrase => match passphrase {
             None => PrivateKeyError::NoPassphrase,
-        })?;
-        let key = key.ok_or(PrivateKeyError::Public);
-        let key = key.and_then(|der| of_der(name, &der));
-        return Ok(Bundle { key, certificates });
-    }
-    let key = match find(file, "-----BEGIN ") {
-        Some(_) => of_pem(name, file, passphrase),
-        None if is_encrypted(file) => of_encrypted(name, file, passphrase),
-        None => of_der(name, file),
-    };
-    let certificates = Vec::new();
-    Ok(Bundle { key, certificates })
+            Some(bytes) if is_text(bytes) => error,
+            Some(_) => PrivateKeyError::DecodedPassphrase,
+        },
+        _ => error,
+    })
 }
 
-/// Whether a file begins as PKCS #12 does: with a SEQUENCE, and version 3 (RFC 7292 §4).
+/// Whether a file is PKCS #12, as it is or in Base64.
 pub(crate) fn is_pkcs12(file: &[u8]) -> bool {
-    let [0x30, length, rest @ ..] = file else {
-        return false;
-    };
-    let content = rest.get(usize::from(length.saturating_sub(0x80))..);
-    content.is_some_and(|content| content.starts_with(b"\x02\x01\x03\x30"))
+    parts(file).is_ok_and(|all| matches!(&all[..], [only] if only.kind == Kind::Pkcs12))
 }
 
-/// Whether DER is an EncryptedPrivateKeyInfo: an algorithm, and a string of octets.
-fn is_encrypted(der: &[u8]) -> bool {
-    use pkcs8::der::{Decode, Tag, Tagged};
-    let fields = Vec::<AnyRef<'_>>::from_der(der).unwrap_or_default();
-    let tags = fields.iter().map(Tagged::tag);
-    tags.eq([Tag::Sequence, Tag::OctetString])
-}
-
-fn of_pem(
-    name: &str,
-    file: &[u8],
-    passphrase: Option<&[u8]>,
-) -> Result<PrivateKey, PrivateKeyError> {
-    const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
-    if find(file, "Proc-Type: 4,ENCRYPTED").is_some() {
-        let passphrase = passphrase.ok_or(PrivateKeyError::NoPassphrase)?;
-        let der = encrypted::traditional(file, passphrase).ok_or(PrivateKeyError::Decryption)?;
-        return of_der(name, &der);
-    }
-    let begin = find(file, "-----BEGIN ENCRYPTED PRIVATE KEY-----");
-    if let Some((begin, end)) = begin.zip(find(file, END)) {
-        let text = file.get(begin..end + END.len()).unwrap_or_default();
-        let text = std::str::from_utf8(text).unwrap_or_default();
-        let (_, document) = SecretDocument::from_pem(text).map_err(|_| PrivateKeyError::NoKey)?;
-        return of_encrypted(name, document.as_bytes(), passphrase);
-    }
-    let mut instead = match find(file, "OPENSSH PRIVATE KEY") {
-        Some(_) => PrivateKeyError::Ssh,
-        None => PrivateKeyError::NoKey,
-    };
-    for (kind, der) in <(SectionKind, Vec<u8>)>::pem_slice_iter(file).map_while(Result::ok) {
-        let der = Zeroizing::new(der);
-        match kind {
-            SectionKind::PrivateKey => return of_pkcs8(name, &der),
-            SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => {
-                return of_der(name, &der).map_err(|_| PrivateKeyError::Kind);
-            }
-            SectionKind::Certificate | SectionKind::PublicKey => instead = PrivateKeyError::Public,
-            _ => {}
+fn of_part(name: &str, part: &Part, passphrase: &[u8]) -> Result<Bundle, PrivateKeyError> {
+    let key = match (part.kind, &part.traditional) {
+        (Kind::Pkcs12, _) => return of_pkcs12(name, &part.der, passphrase),
+        (Kind::SshKey, _) => return Err(PrivateKeyError::Ssh),
+        (_, Some(pem)) => {
+            let der = encrypted::traditional(pem.as_bytes(), passphrase);
+            of_der(name, &der.ok_or(PrivateKeyError::Decryption)?)?
         }
-    }
-    Err(instead)
+        (Kind::EncryptedKey, None) => of_encrypted(name, &part.der, passphrase)?,
+        _ => of_der(name, &part.der)?,
+    };
+    Ok(Bundle {
+        key: Ok(key),
+        certificates: Vec::new(),
+    })
+}
+
+fn of_pkcs12(name: &str, file: &[u8], passphrase: &[u8]) -> Result<Bundle, PrivateKeyError> {
+    let contents = match encrypted::pkcs12(file, passphrase)? {
+        Some(contents) => contents,
+        None => pkcs12::open(file, passphrase)?,
+    };
+    let key = contents.key.ok_or(PrivateKeyError::Public);
+    Ok(Bundle {
+        key: key.and_then(|der| of_der(name, &der)),
+        certificates: contents.certificates,
+    })
 }
 
 /// A key in encrypted PKCS #8. One library has scrypt and all of SHA-2, the other the old ciphers.
-fn of_encrypted(
-    name: &str,
-    der: &[u8],
-    passphrase: Option<&[u8]>,
-) -> Result<PrivateKey, PrivateKeyError> {
-    let passphrase = passphrase.ok_or(PrivateKeyError::NoPassphrase)?;
+fn of_encrypted(name: &str, der: &[u8], passphrase: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
     if let Ok(encrypted) = EncryptedPrivateKeyInfoRef::try_from(der)
         && let Ok(plain) = encrypted.decrypt(passphrase)
     {
@@ -171,7 +174,7 @@ fn of_encrypted(
     of_der(name, &plain)
 }
 
-/// An unencrypted key in DER, which has no label that tells its format.
+/// An unencrypted key in any of the formats of DER.
 fn of_der(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
     if let Ok(key) = RsaKeyPair::from_der(der) {
         return of_rsa(name, &key);
@@ -180,7 +183,7 @@ fn of_der(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
         return of_pkcs8(name, der);
     }
     let sec1 = |algorithm| EcdsaKeyPair::from_private_key_der(algorithm, der).ok();
-    of_ec(name, sec1).map_err(|_| PrivateKeyError::NoKey)
+    of_ec(name, sec1)
 }
 
 fn of_pkcs8(name: &str, der: &[u8]) -> Result<PrivateKey, PrivateKeyError> {
@@ -261,8 +264,9 @@ fn made(name: &str, kind: KeyKind, pkcs8: &[u8], spki: &[u8]) -> PrivateKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_files::{Fault, pem::encode};
 
-    /// Keys that openssl made for these tests; they are used nowhere else.
+    /// Keys that openssl and pk12util made for these tests; they are used nowhere else.
     macro_rules! file {
         ($name:literal) => {
             &include_bytes!(concat!("private_key/testdata/", $name))[..]
@@ -281,7 +285,7 @@ mod tests {
             file!("p384.pem"),
             file!("ed25519.pem"),
         ] {
-            let der = rustls_pki_types::PrivateKeyDer::from_pem_slice(pem).unwrap();
+            let der = evergate_files::private_key(pem).unwrap();
             let [a, b] = [pem, der.secret_der()].map(|key| read_private_key("k", key, None));
             assert_eq!(a.unwrap().spki, b.unwrap().spki);
         }
@@ -312,27 +316,71 @@ mod tests {
     }
 
     #[test]
+    fn an_encrypted_key_is_read_in_any_layout() {
+        let pass = passphrase("passphrase");
+        for pem in [file!("old.pem"), file!("encrypted.pem")] {
+            let read = |file: &[u8]| read_private_key("k", file, Some(&pass)).unwrap().spki;
+            let text = str::from_utf8(pem).unwrap();
+            for end in [" ", "\r\n    ", "\\n"] {
+                assert_eq!(read(text.replace('\n', end).as_bytes()), read(pem));
+            }
+        }
+    }
+
+    #[test]
+    fn pkcs12_is_read_from_pk12util_without_a_mac_and_in_base64() {
+        let read = |file: &[u8], pass: Option<&Secret>| {
+            let bundle = read_bundle("k", file, pass).unwrap();
+            (bundle.key.unwrap().spki, bundle.certificates)
+        };
+        let plain = read(file!("plain.p12"), None);
+        assert_eq!(plain.1.len(), 1);
+        assert_eq!(read(file!("nss.p12"), Some(&passphrase("secret"))), plain);
+        let pem = encode("PKCS12", file!("plain.p12"));
+        let bare = String::from_iter(pem.lines().filter(|line| !line.starts_with('-')));
+        assert_eq!(read(pem.as_bytes(), None), plain);
+        assert_eq!(read(bare.as_bytes(), None), plain);
+    }
+
+    #[test]
     fn what_cannot_be_used_is_said_without_showing_it() {
+        let content = |fault, line| PrivateKeyError::Content(ContentError { fault, line });
+        let two = [file!("sec1.pem"), file!("p384.pem")].concat();
         for (file, pass, error) in [
             (file!("encrypted.pem"), None, PrivateKeyError::NoPassphrase),
-            (file!("encrypted.pem"), Some("wrong"), PrivateKeyError::Decryption),
+            (
+                file!("encrypted.pem"),
+                Some("wrong"),
+                PrivateKeyError::Decryption,
+            ),
             (file!("scrypt.pem"), Some(""), PrivateKeyError::Decryption),
             (file!("old.pem"), None, PrivateKeyError::NoPassphrase),
             (file!("old.pem"), Some("wrong"), PrivateKeyError::Decryption),
             (file!("x25519.pem"), None, PrivateKeyError::Kind),
             (file!("small.pem"), None, PrivateKeyError::Kind),
-            (&b"no key"[..], None, PrivateKeyError::NoKey),
-            (b"", None, PrivateKeyError::NoKey),
-            (b"\xff\xfe", None, PrivateKeyError::NoKey),
             (
-                b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
-                None,
-                PrivateKeyError::Kind,
+                file!("nss.p12"),
+                Some("wrong"),
+                PrivateKeyError::WrongPassphrase,
+            ),
+            (file!("camellia.p12"), None, PrivateKeyError::NoPassphrase),
+            (
+                file!("camellia.p12"),
+                Some("secret"),
+                PrivateKeyError::Unsupported,
             ),
             (
-                b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
-                Some("x"),
-                PrivateKeyError::NoKey,
+                file!("camellia.p12"),
+                Some("\x12"),
+                PrivateKeyError::DecodedPassphrase,
+            ),
+            (&two[..], None, PrivateKeyError::SeveralKeys),
+            (b"no key", None, content(Fault::Unknown, None)),
+            (b"", None, content(Fault::Empty, None)),
+            (
+                &file!("sec1.pem")[..200],
+                None,
+                content(Fault::NoEnd, Some(4)),
             ),
         ] {
             let pass = pass.map(passphrase);

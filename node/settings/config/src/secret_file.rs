@@ -1,46 +1,40 @@
 //! The contents of a `secret_file`.
 //!
-//! Text is read as whoever wrote it meant it: editors add line endings and byte order marks, and a
-//! value copied from swanctl.conf brings its quotes or its encoding along. Anything else is the key
-//! itself, since random bytes may end in any of these.
+//! One line of text is read like any other secret, and may bring its encoding along from
+//! swanctl.conf. Anything else is the key itself, since random bytes may end in blanks or quotes.
 
 use crate::values::parse_secret;
+use evergate_files::{Fault, secret_line};
 use evergate_model::Secret;
 
 /// The secret in a file, and a remark if its author may have meant another. The secret may be
 /// empty.
 pub(crate) fn decode(bytes: &[u8]) -> (Secret, Option<&'static str>) {
-    let Some(line) = line_of_text(bytes) else {
-        let raw = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-        return (Secret::new(raw.to_vec()), None);
-    };
-    let trimmed = line.trim_matches([' ', '\t']);
-    let unquote = |mark: char| trimmed.strip_circumfix(mark, mark);
-    let unquoted = unquote('"').or_else(|| unquote('\''));
-    let text = unquoted.unwrap_or(trimmed);
-    let remark = match unquoted {
-        Some(_) => Some("has quotation marks around it, which are not taken as part of the secret"),
-        None if trimmed != line => {
-            Some("begins or ends with a blank, which is not taken as part of the secret")
+    let raw = || Secret::new(bytes.strip_suffix(b"\n").unwrap_or(bytes).to_vec());
+    let line = match secret_line(bytes).map_err(|error| error.fault) {
+        Ok(line) if str::from_utf8(bytes).is_ok() || is_mostly_ascii(&line.text) => line,
+        Err(Fault::Empty) => return (Secret::default(), None),
+        Err(Fault::SeveralLines) => {
+            return (
+                raw(),
+                Some("has several lines, which together are the secret"),
+            );
         }
-        None => None,
+        _ => return (raw(), None),
     };
-    match parse_secret(text) {
-        Ok(secret) => (secret, remark),
+    match parse_secret(&line.text) {
+        Ok(secret) => (secret, line.remark),
         Err(_) => {
             let remark =
                 "begins with 0x or 0s, but is not hexadecimal or Base64: it is used as text";
-            (Secret::new(text.as_bytes().to_vec()), Some(remark))
+            (Secret::new(line.text.as_bytes().to_vec()), Some(remark))
         }
     }
 }
 
-/// The only line of a text file, without byte order mark and line endings.
-fn line_of_text(bytes: &[u8]) -> Option<&str> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let line = text.trim_start_matches('\u{feff}');
-    let line = line.trim_end_matches(['\r', '\n']);
-    (!line.contains(|c: char| c.is_control() && c != '\t')).then_some(line)
+/// Tells text in UTF-16 from a random key that happens to begin like it.
+fn is_mostly_ascii(text: &str) -> bool {
+    2 * text.chars().filter(char::is_ascii).count() > text.chars().count()
 }
 
 /// The contents for a `secret_file` that is read back as exactly this secret.
@@ -63,7 +57,7 @@ mod tests {
 
     #[test]
     fn text_is_read_as_it_was_meant_and_other_bytes_as_they_are() {
-        let cases: [(&[u8], &[u8], &str); 13] = [
+        let cases: [(&[u8], &[u8], &str); 15] = [
             (b"geheim", b"geheim", ""),
             (b"geheim\n\n", b"geheim", ""),
             (b"\xef\xbb\xbfgeheim\r\n", b"geheim", ""),
@@ -76,7 +70,9 @@ mod tests {
             (b"0xgeheim", b"0xgeheim", "used as text"),
             (b"\xff\x01 \r\n", b"\xff\x01 \r", ""),
             (b"'\x01'", b"'\x01'", ""),
-            (b"one\ntwo\n", b"one\ntwo", ""),
+            (b"one\ntwo\n", b"one\ntwo", "several lines"),
+            (b"\xff\xfek\0e\0y\0\r\0\n\0", b"key", ""),
+            (b"\xff\xfe\x93\x51\x07\x7a", b"\xff\xfe\x93\x51\x07\x7a", ""),
         ];
         for (file, meant, part) in cases {
             let (secret, remark) = decode(file);

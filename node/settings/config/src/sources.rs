@@ -132,14 +132,14 @@ struct SourceReader<'a> {
 
 impl SourceReader<'_> {
     fn text(&mut self, input: impl Read) -> io::Result<String> {
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         let room = MAX_BYTES.saturating_sub(self.bytes);
-        self.bytes += input.take(room as u64 + 1).read_to_string(&mut text)?;
+        self.bytes += input.take(room as u64 + 1).read_to_end(&mut bytes)?;
         if self.bytes > MAX_BYTES {
             let what = format!("the configuration is longer than {MAX_BYTES} bytes");
             return Err(io::Error::other(what));
         }
-        Ok(text)
+        Ok(std::mem::take(&mut *evergate_files::text(&bytes)?))
     }
 
     /// Reads the files that a text includes, and returns the text without its `include`.

@@ -11,7 +11,7 @@ use toml::Spanned;
 
 evergate_catalog::limits! {
     /// Length of a name in the configuration, in characters. Names appear in logs and records.
-    const MAX_NAME: usize = 64;
+    pub const MAX_NAME: usize = 64;
 }
 
 /// The context in which a document is validated, and what was found so far.

@@ -9,6 +9,9 @@ pub enum AuthorityError {
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
+    /// A key, certificate or revocation list is not in a form that can be read.
+    #[error(transparent)]
+    Content(#[from] evergate_files::ContentError),
     /// A key, certificate or revocation list cannot be made.
     #[error("cannot sign: {0}")]
     Signing(#[from] rcgen::Error),

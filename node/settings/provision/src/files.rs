@@ -3,12 +3,14 @@
 pub use evergate_files::Readers;
 
 use base64ct::{Base64, Encoding};
+use evergate_files::{ContentError, pem::encode};
 use evergate_ike::certificate::Certificate;
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls_pki_types::PrivateKeyDer;
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
+use zeroize::Zeroizing;
 
 /// A failed operation on a file.
 #[derive(Debug, thiserror::Error)]
@@ -34,13 +36,25 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     fs::read(path).map_err(at(path))
 }
 
-/// Reads the first certificate of a file in PEM, or the one in DER.
+/// Reads a file with one of the readers of [`evergate_files`].
+pub(crate) fn read_as<T>(
+    path: &Path,
+    reader: fn(&[u8]) -> Result<T, ContentError>,
+) -> Result<T, FileError> {
+    reader(&Zeroizing::new(read(path)?)).map_err(|error| at(path)(error.into()))
+}
+
+/// Reads the private key of a file.
+pub(crate) fn read_key(path: &Path) -> Result<Zeroizing<PrivateKeyDer<'static>>, FileError> {
+    read_as(path, evergate_files::private_key).map(Zeroizing::new)
+}
+
+/// Reads the first certificate of a file.
 ///
 /// # Errors
 /// If it cannot be read, or holds no certificate.
 pub fn read_certificate(path: &Path) -> Result<Certificate, FileError> {
-    let bytes = read(path)?;
-    let der = CertificateDer::from_pem_slice(&bytes).map_or(bytes, |der| der.to_vec());
+    let der = read_as(path, evergate_files::certificate)?;
     let invalid = |error| io::Error::other(format!("the certificate cannot be used: {error}"));
     Certificate::parse(&der).map_err(invalid).map_err(at(path))
 }
@@ -77,6 +91,5 @@ pub(crate) fn base64_lines(bytes: &[u8]) -> String {
 
 /// A certificate in PEM (RFC 7468 §5).
 pub fn pem(certificate: &Certificate) -> String {
-    let lines = base64_lines(&certificate.der);
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+    encode("CERTIFICATE", &certificate.der).to_string()
 }

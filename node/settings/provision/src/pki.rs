@@ -10,14 +10,14 @@ use crate::{
     files::{self, FileError, Readers, at, write_public},
     x509::{self, AUTHORITY_DAYS},
 };
+use evergate_files::pem::encode;
 use evergate_ike::certificate::Certificate;
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
     SubjectPublicKeyInfo,
 };
-use rustls_pki_types::{CertificateDer, pem::PemObject};
-use std::{fmt, fs, io, path::Path, time::Duration};
+use std::{fmt, io, path::Path, time::Duration};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
@@ -49,10 +49,14 @@ impl PemPair {
     /// # Errors
     /// If a file cannot be read.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, FileError> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(at(path));
+        let chain = files::read_as(certificate, evergate_files::certificates)?;
+        let chain = chain
+            .iter()
+            .map(|der| encode("CERTIFICATE", der).to_string());
+        let pair = KeyPair::try_from(&*files::read_key(key)?).map_err(io::Error::other);
         Ok(Self {
-            certificate: read(certificate)?,
-            key: read(key)?.into(),
+            certificate: chain.collect(),
+            key: pair.map_err(at(key))?.serialize_pem().into(),
         })
     }
 
@@ -66,16 +70,24 @@ impl PemPair {
         &self,
         mut params: CertificateParams,
     ) -> Result<CertificateParams, AuthorityError> {
-        let der = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        let own = Certificate::parse(&der.map_err(|_| rcgen::Error::CouldNotParseCertificate)?)?;
+        let own = Certificate::parse(&evergate_files::certificate(self.certificate.as_bytes())?)?;
         params.not_before = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(own.not_before.0);
         params.not_after = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(own.not_after.0);
         Ok(params)
     }
 
-    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
-        Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, AuthorityError> {
+        let certificate = evergate_files::certificate(self.certificate.as_bytes())?;
+        Ok(Issuer::from_ca_cert_der(
+            &certificate,
+            key_pair(self.key.as_bytes())?,
+        )?)
     }
+}
+
+fn key_pair(file: &[u8]) -> Result<KeyPair, AuthorityError> {
+    let key = Zeroizing::new(evergate_files::private_key(file)?);
+    Ok(KeyPair::try_from(&*key)?)
 }
 
 impl fmt::Debug for PemPair {
@@ -112,19 +124,19 @@ pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, Authori
     sign(authority, &arbiter_params(name, MEMBER_DAYS)?)
 }
 
-/// Makes a member's certificate, in PEM, for its private key in PEM. It is valid whenever the CA
-/// is, whatever the system's clock says.
+/// Makes a member's certificate, in PEM, for the file of its private key. It is valid whenever the
+/// CA is, whatever the system's clock says.
 ///
 /// # Errors
 /// As for [`issue`], or if the key cannot be read.
 pub fn certify_member(
     authority: &PemPair,
     name: &str,
-    key: &str,
+    key: &[u8],
 ) -> Result<String, AuthorityError> {
     let params = authority.with_validity(member_params(name, MEMBER_DAYS)?)?;
     Ok(params
-        .signed_by(&KeyPair::from_pem(key)?, &authority.issuer()?)?
+        .signed_by(&key_pair(key)?, &authority.issuer()?)?
         .pem())
 }
 
@@ -282,8 +294,7 @@ fn make_in(dir: &Path, name: &str, params: &CertificateParams) -> Result<PemPair
     let certificate_file = dir.join(&certificate);
     let key_file = dir.join(&key);
     if key_file.exists() && !certificate_file.exists() {
-        let key = fs::read_to_string(&key_file).map(Zeroizing::new);
-        let key = KeyPair::from_pem(&key.map_err(at(&key_file))?)?;
+        let key = KeyPair::try_from(&*files::read_key(&key_file)?)?;
         let renewed = PemPair::new(&params.signed_by(&key, &authority.issuer()?)?, &key);
         write_public(&certificate_file, renewed.certificate.as_bytes())?;
         return Ok(renewed);
@@ -315,7 +326,7 @@ fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
+    use std::{fs, os::unix::fs::PermissionsExt};
 
     #[test]
     fn keys_are_private_and_never_overwritten() {

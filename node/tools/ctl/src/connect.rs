@@ -4,12 +4,10 @@ use super::{
     CtlArgs,
     error::{CtlArgumentError, CtlError},
 };
+use evergate_files::{ContentError, certificates, private_key, secret_line};
 use evergate_http::grpc::{self, Connection, Dial};
 use evergate_proto::admin::admin_client::AdminClient;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use std::{
     fmt::Display,
     fs, io,
@@ -25,6 +23,7 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint},
 };
+use zeroize::Zeroizing;
 
 /// Time to connect to one member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -194,12 +193,9 @@ fn unusable(file: &Path, why: impl Display) -> CtlError {
     CtlError::file("use", file.display(), io::Error::other(why.to_string()))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CtlError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    match all.map_err(|e| unusable(file, e))? {
-        all if all.is_empty() => Err(unusable(file, "the file holds no certificate in PEM")),
-        all => Ok(all),
-    }
+fn read<T>(file: &Path, reader: fn(&[u8]) -> Result<T, ContentError>) -> Result<T, CtlError> {
+    let bytes = fs::read(file).map_err(|e| CtlError::file("read", file.display(), e))?;
+    reader(&Zeroizing::new(bytes)).map_err(|e| unusable(file, e))
 }
 
 fn tls(remote: &RemoteArgs) -> Result<TlsConnector, CtlError> {
@@ -208,7 +204,7 @@ fn tls(remote: &RemoteArgs) -> Result<TlsConnector, CtlError> {
         .as_deref()
         .ok_or(CtlError::Usage("--server needs --ca"))?;
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
+    for certificate in read(ca, certificates)? {
         roots.add(certificate).map_err(|e| unusable(ca, e))?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -220,8 +216,8 @@ fn tls(remote: &RemoteArgs) -> Result<TlsConnector, CtlError> {
     let mut config = match (&remote.cert, &remote.key) {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
-            let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| unusable(key, e))?;
-            let config = builder.with_client_auth_cert(certificates(cert)?, secret);
+            let secret = read(key, private_key)?;
+            let config = builder.with_client_auth_cert(read(cert, certificates)?, secret);
             config.map_err(|e| unusable(key, e))?
         }
         _ => return Err(CtlError::Usage("--cert and --key go together")),
@@ -234,8 +230,8 @@ fn bearer(remote: &RemoteArgs) -> Result<Bearer, CtlError> {
     let Some(file) = &remote.token_file else {
         return Ok(Bearer(None));
     };
-    let token = fs::read_to_string(file).map_err(|e| CtlError::file("read", file.display(), e))?;
-    let value = AsciiMetadataValue::try_from(format!("Bearer {}", token.trim()));
+    let token = read(file, secret_line)?.text;
+    let value = AsciiMetadataValue::try_from(format!("Bearer {}", *token));
     let mut value =
         value.map_err(|_| unusable(file, "the file holds something other than a token"))?;
     value.set_sensitive(true);

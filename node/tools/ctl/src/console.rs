@@ -12,7 +12,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use evergate_proto::admin::{
     CreateSignInCodeRequest, ListSessionsRequest, RevokeSessionsRequest, Role, Session,
 };
-use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::{env, fs, net::SocketAddr, time::Duration};
 use tonic::Status;
 
@@ -97,7 +96,8 @@ async fn link(
     });
     let base = url.as_deref().unwrap_or_default().trim_end_matches('/');
     let link = format!("{base}/sign-in?code={}", made.code);
-    let certificate = CertificateDer::from_pem_file(CERTIFICATE).ok();
+    let certificate = fs::read(CERTIFICATE).ok();
+    let certificate = certificate.and_then(|file| evergate_files::certificate(&file).ok());
     let fingerprint = certificate.map(|der| fingerprint(&der));
     let until = moment(made.expires_at_ms);
     let mut remarks = format!("{name} can sign in with this link once, until {until}\n");

@@ -4,6 +4,7 @@ use crossterm::{
     event::{self, Event, KeyCode, KeyModifiers},
     terminal,
 };
+use evergate_files::secret_line;
 use std::{
     fs::File,
     io::{self, IsTerminal, Read, Write},
@@ -17,33 +18,32 @@ const MAX_BYTES: usize = 1026;
 /// Reads a new password from a file or, without one, from the terminal or standard input.
 pub fn obtain(file: Option<&Path>) -> io::Result<Zeroizing<String>> {
     match file {
-        Some(path) if path != "-" => line(File::open(path)?),
-        _ if !io::stdin().is_terminal() => line(io::stdin()),
+        Some(path) if path != "-" => line(File::open(path)?, &path.to_string_lossy()),
+        _ if !io::stdin().is_terminal() => line(io::stdin(), "the input"),
         _ => {
             let password = prompt("Password: ")?;
             match prompt("Again: ")? == password {
-                true => line(password.as_bytes()),
+                true if (1..=MAX_BYTES).contains(&password.len()) => Ok(password),
+                true => Err(io::Error::other(
+                    "expected one short line that is not empty",
+                )),
                 false => Err(io::Error::other("the two passwords differ")),
             }
         }
     }
 }
 
-/// The only line of a source, without its ending.
-fn line(source: impl Read) -> io::Result<Zeroizing<String>> {
-    let mut text = Zeroizing::new(String::with_capacity(MAX_BYTES + 64));
-    source
-        .take(MAX_BYTES as u64 + 1)
-        .read_to_string(&mut text)?;
-    let line = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n']);
-    if text.len() > MAX_BYTES || line.is_empty() || line.contains(char::is_control) {
-        return Err(io::Error::other(
-            "expected one short line that is not empty",
-        ));
+/// The secret in a source with this name, which is read as a configuration's files are.
+fn line(source: impl Read, name: &str) -> io::Result<Zeroizing<String>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_BYTES + 64));
+    if source.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_BYTES {
+        return Err(io::Error::other("expected one short line"));
     }
-    Ok(Zeroizing::new(line.to_owned()))
+    let line = secret_line(&bytes)?;
+    if let Some(remark) = line.remark {
+        writeln!(io::stderr(), "warning: {name} {remark}")?;
+    }
+    Ok(line.text)
 }
 
 /// Reads a line from the terminal without showing it.
@@ -77,9 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_one_line_with_its_blanks() {
-        let read = |text: &str| line(text.as_bytes()).ok().map(|p| p.as_str().to_owned());
-        assert_eq!(read("\u{feff} a b \r\n").as_deref(), Some(" a b "));
+    fn a_password_is_one_line_with_the_blanks_between_its_quotes() {
+        let read = |text: &str| {
+            line(text.as_bytes(), "it")
+                .ok()
+                .map(|p| p.as_str().to_owned())
+        };
+        assert_eq!(read("\u{feff}a b \r\n").as_deref(), Some("a b"));
+        assert_eq!(read("' a b '\n").as_deref(), Some(" a b "));
         for text in ["", "\n", "a\nb", &"a".repeat(2000)] {
             assert_eq!(read(text), None);
         }

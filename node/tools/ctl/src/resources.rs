@@ -279,13 +279,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
 }
 
 fn read_settings(path: &Path) -> Result<Table, CtlError> {
-    let bytes = read(path)?;
     let name = path.display().to_string();
+    let text = evergate_files::text(&read(path)?);
+    let text = text.map_err(|error| CtlError::file("read", &name, error.into()))?;
     // A failed command at the start of a pipe gives no input, which would reset every key.
-    let problem = match bytes.trim_ascii_start().first() {
+    let problem = match text.trim_start().bytes().next() {
         None => "is empty, expected the keys of the entry",
         Some(b'{') => "is JSON, expected TOML as `get` prints it",
-        Some(_) => return parse(&String::from_utf8_lossy(&bytes), &name),
+        Some(_) => return parse(&text, &name),
     };
     Err(CtlError::Refused(format!(
         "{name} {problem}; nothing was changed"

@@ -221,11 +221,7 @@ async fn set(
 }
 
 fn read_key(file: &Path) -> Result<Zeroizing<String>, CtlError> {
-    let key = password::obtain(Some(file));
-    match key.map_err(|error| CtlError::file("read", file.display(), error))? {
-        key if key.is_empty() => Err(CtlError::Usage("the file of --secret-file is empty")),
-        key => Ok(key),
-    }
+    password::obtain(Some(file)).map_err(|error| CtlError::file("read", file.display(), error))
 }
 
 async fn add(

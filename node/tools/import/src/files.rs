@@ -39,7 +39,7 @@ impl Files {
             return Err(SourceLocation::new(path, 0).error(problem));
         };
         self.bytes_left.set(left);
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(evergate_files::lossy_text(&bytes).to_string())
     }
 
     /// The file that `name` means, if relative names start from `directory`.

@@ -10,7 +10,6 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
 };
 use evergate_model::Secret;
-use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, pem::PemObject};
 use std::{
     fs,
     io::Read,
@@ -98,14 +97,9 @@ impl<'a> CredentialStore<'a> {
 impl CertificateFile {
     /// Reads PEM or DER. Failures are left to validation, which explains them.
     pub(crate) fn read(path: PathBuf) -> Self {
-        let bytes = contents(&path);
-        let certificates = match Certificate::parse(&bytes) {
-            Ok(certificate) => vec![certificate],
-            Err(_) => CertificateDer::pem_slice_iter(&bytes)
-                .map_while(Result::ok)
-                .filter_map(|der| Certificate::parse(&der).ok())
-                .collect(),
-        };
+        let ders = evergate_files::certificates(&contents(&path)).unwrap_or_default();
+        let parsed = ders.iter().filter_map(|der| Certificate::parse(der).ok());
+        let certificates = parsed.collect();
         Self { path, certificates }
     }
 
@@ -143,7 +137,7 @@ impl CertificateFile {
 /// The identity that strongSwan gives a raw public key: the SHA-1 hash of its SubjectPublicKeyInfo.
 pub(crate) fn key_id(path: &Path) -> String {
     let bytes = contents(path);
-    let pem = SubjectPublicKeyInfoDer::from_pem_slice(&bytes);
+    let pem = evergate_files::public_key(&bytes);
     let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, pem.as_deref().unwrap_or(&bytes));
     format!("keyid:#{}", base16ct::lower::encode_string(hash.as_ref()))
 }

@@ -6,10 +6,10 @@
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use aws_lc_rs::digest::{Context as Hasher, SHA256};
+use evergate_files::crls;
 use evergate_ike::certificate::{Certificate, Crl};
 use evergate_member::cluster::MemberContext;
 use evergate_state::{CertificateTag, Command, MAX_API_REVOCATIONS};
-use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject};
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 /// One file of CRLs.
@@ -32,17 +32,6 @@ fn tag(issuer: &[u8], serial: &[u8]) -> CertificateTag {
     hasher.update(serial);
     let digest = hasher.finish();
     std::array::from_fn(|at| digest.as_ref()[at])
-}
-
-/// The CRLs of a file in PEM, or the one in DER, as CAs publish it; at least one.
-pub(super) fn crls(file: &[u8]) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
-    const SEQUENCE: u8 = 0x30;
-    if file.first() == Some(&SEQUENCE) {
-        return Ok(vec![file.to_vec().into()]);
-    }
-    let all: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
-    let all = all.ok().filter(|all| !all.is_empty());
-    all.context("crl does not hold a CRL, in PEM or DER")
 }
 
 impl CrlFile {

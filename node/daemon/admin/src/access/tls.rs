@@ -2,7 +2,7 @@
 
 use super::{
     Caller,
-    revocations::{self, CrlFile, crls},
+    revocations::{self, CrlFile},
 };
 use crate::certificates;
 use anyhow::Context;
@@ -21,7 +21,7 @@ use evergate_member::cluster::MemberContext;
 use evergate_state::ApiRole;
 use rustls::{
     RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::CertificateDer,
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     version::TLS13,
 };
@@ -70,37 +70,30 @@ impl Files {
     }
 }
 
-/// All objects of a kind in a PEM file; at least one.
-fn objects<T: PemObject>(pem: &[u8], key: &str) -> anyhow::Result<Vec<T>> {
-    let all: Result<Vec<T>, _> = T::pem_slice_iter(pem).collect();
-    let all = all.ok().filter(|all| !all.is_empty());
-    all.with_context(|| format!("{key} does not hold the expected objects, in PEM"))
-}
-
 impl Trust {
     fn new(files: Files) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
-        let authorities: Vec<CertificateDer<'static>> = objects(&files.ca, "ca")?;
+        let authorities = evergate_files::certificates(&files.ca).context("ca")?;
         for certificate in &authorities {
             roots.add(certificate.clone()).context("ca")?;
         }
-        let crls = files.crl.as_deref().map(crls);
+        let crls = files.crl.as_deref().map(evergate_files::crls);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         // A client without a certificate may have a token, and otherwise gets an error that names
         // what is missing.
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-                .with_crls(crls.transpose()?.unwrap_or_default())
+                .with_crls(crls.transpose().context("crl")?.unwrap_or_default())
                 .only_check_end_entity_revocation()
                 .allow_unauthenticated()
                 .build()
                 .context("ca or crl")?;
-        let key = PrivateKeyDer::from_pem_slice(&files.key).ok();
-        let key = key.context("key does not hold a private key in PEM")?;
+        let key = evergate_files::private_key(&files.key).context("key")?;
+        let chain = evergate_files::certificates(&files.cert).context("cert")?;
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(objects(&files.cert, "cert")?, key)
+            .with_single_cert(chain, key)
             .context("cert and key")?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         // A resumed session would skip the check of a certificate that has expired since.
@@ -291,7 +284,7 @@ mod tests {
         let patterns = [(ApiRole::Operator, "CN=bob".parse().unwrap())];
         let role = |name, uri: &str| {
             let pem = pki::issue_caller(&ca, name, uri, 1).unwrap().certificate;
-            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            let der = evergate_files::certificate(pem.as_bytes()).unwrap();
             certified(&der, &patterns).ok().map(|caller| caller.role)
         };
         assert_eq!(role("alice", &ApiRole::Reader.uri()), Some(ApiRole::Reader));

@@ -6,21 +6,32 @@
 
 #![allow(unsafe_code)]
 
+use super::PrivateKeyError;
 use aws_lc_sys::{
-    BIO_free, BIO_new_mem_buf, CBB, CBB_init_fixed, CBB_len, CBS, ERR_clear_error, EVP_PKEY,
-    EVP_PKEY_free, EVP_PKEY_get0_RSA, EVP_marshal_private_key, OPENSSL_free, OPENSSL_sk_free,
-    OPENSSL_sk_new_null, OPENSSL_sk_pop, PEM_read_bio_PrivateKey,
-    PKCS8_parse_encrypted_private_key, PKCS12_get_key_and_certs, RSA_marshal_private_key, X509,
-    X509_free, i2d_X509,
+    BIO_free, BIO_new_mem_buf, CBB, CBB_init_fixed, CBB_len, CBS, ERR_clear_error,
+    ERR_peek_last_error, EVP_PKEY, EVP_PKEY_free, EVP_PKEY_get0_RSA, EVP_marshal_private_key,
+    OPENSSL_free, OPENSSL_sk_free, OPENSSL_sk_new_null, OPENSSL_sk_pop, PEM_read_bio_PrivateKey,
+    PKCS8_R_INCORRECT_PASSWORD, PKCS8_R_KEYGEN_FAILURE, PKCS8_R_MISSING_MAC,
+    PKCS8_R_MULTIPLE_PRIVATE_KEYS_IN_PKCS12, PKCS8_parse_encrypted_private_key,
+    PKCS12_get_key_and_certs, RSA_marshal_private_key, X509, X509_free, i2d_X509,
 };
 use std::{mem::MaybeUninit, ptr, slice};
 use zeroize::Zeroizing;
 
 /// Room for a private key in DER, in bytes. One for RSA with 8192 bits needs less than 5000.
 const MAX_KEY: usize = 16_384;
+/// The bits of the library's error code that have the reason.
+const REASON: i32 = 0xfff;
 
 /// A private key in DER: PKCS #1 for RSA, otherwise PKCS #8.
 pub(super) type PlainKey = Zeroizing<Vec<u8>>;
+
+/// What a PKCS #12 file holds.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) key: Option<PlainKey>,
+    pub(super) certificates: Vec<Vec<u8>>,
+}
 
 /// Decrypts an EncryptedPrivateKeyInfo (RFC 5958 §3).
 pub(super) fn pkcs8(der: &[u8], passphrase: &[u8]) -> Option<PlainKey> {
@@ -53,8 +64,9 @@ pub(super) fn traditional(pem: &[u8], passphrase: &[u8]) -> Option<PlainKey> {
     }
 }
 
-/// Opens a PKCS #12 file, in DER or BER. Returns its key, if it has one, and its certificates.
-pub(super) fn pkcs12(file: &[u8], passphrase: &[u8]) -> Option<(Option<PlainKey>, Vec<Vec<u8>>)> {
+/// Opens a PKCS #12 file, in DER or BER. `None` if the file has no MAC, or has the right one and
+/// keys that the library cannot derive.
+pub(super) fn pkcs12(file: &[u8], passphrase: &[u8]) -> Result<Option<Contents>, PrivateKeyError> {
     let passphrase = terminated(passphrase);
     let mut key = ptr::null_mut();
     let mut certificates = Vec::new();
@@ -63,17 +75,24 @@ pub(super) fn pkcs12(file: &[u8], passphrase: &[u8]) -> Option<(Option<PlainKey>
     unsafe {
         let stack = OPENSSL_sk_new_null();
         if stack.is_null() {
-            return None;
+            return Err(PrivateKeyError::Unsupported);
         }
         let text = passphrase.as_ptr().cast();
         let is_open = PKCS12_get_key_and_certs(&mut key, stack.cast(), &mut input(file), text) == 1;
+        let reason = ERR_peek_last_error().cast_signed() & REASON;
         while let Some(certificate) = ptr::NonNull::new(OPENSSL_sk_pop(stack)) {
             certificates.extend(take_certificate(certificate.as_ptr().cast()));
         }
         OPENSSL_sk_free(stack);
         certificates.reverse();
         let key = take_key(key);
-        is_open.then_some((key, certificates))
+        match reason {
+            _ if is_open => Ok(Some(Contents { key, certificates })),
+            PKCS8_R_MISSING_MAC | PKCS8_R_KEYGEN_FAILURE => Ok(None),
+            PKCS8_R_INCORRECT_PASSWORD => Err(PrivateKeyError::WrongPassphrase),
+            PKCS8_R_MULTIPLE_PRIVATE_KEYS_IN_PKCS12 => Err(PrivateKeyError::SeveralKeys),
+            _ => Err(PrivateKeyError::Unsupported),
+        }
     }
 }
 

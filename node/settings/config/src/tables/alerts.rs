@@ -1,8 +1,7 @@
 //! `[alerts]`: the webhook.
 
 use crate::{
-    exporter::Exporter, files::without_bom, schema::table, stored::StoredValue,
-    validator::Validator, values::Password,
+    exporter::Exporter, schema::table, stored::StoredValue, validator::Validator, values::Password,
 };
 use evergate_ike::policy::AlertPolicy;
 use evergate_model::Secret;
@@ -33,8 +32,8 @@ impl Validator<'_> {
         let webhook = match (table.webhook, table.webhook_file) {
             (Some(url), None) => Some(url.0),
             (None, Some(file)) => self.stored(&file, StoredValue::webhook).unwrap_or_else(|| {
-                let bytes = self.private_file(&file)?;
-                Some(Secret::new(without_bom(&bytes).trim_ascii().to_vec()))
+                let url = self.secret_text(&file)?;
+                Some(Secret::new(url.as_bytes().to_vec()))
             }),
             (None, None) if table.heartbeat.is_none() && table.cacert.is_none() => None,
             _ => {

@@ -17,7 +17,9 @@ use std::{
     path::PathBuf,
 };
 use toml::Spanned;
-use zeroize::Zeroizing;
+
+/// Begins a `password_file` that has the NT hash in hexadecimal, in place of the password.
+pub const NT_HASH_PREFIX: &str = "$NT$";
 
 table! {
     /// `[users.NAME]`: a person who logs in by EAP.
@@ -25,7 +27,7 @@ table! {
         /// The password. Only its NT hash is replicated. Without a password, the user can log in
         /// only by certificate.
         password: Option<Password>,
-        /// File with the password.
+        /// File with [the password](#secrets), or with `$NT$` and the digits of `nt_hash`.
         password_file: Option<Spanned<PathBuf>>,
         /// The NT hash in 32 hexadecimal digits, in place of the password. The hash is as secret as
         /// the password.
@@ -55,6 +57,12 @@ pub fn unknown_group<'a>(
     Some(format!(
         "no rule, connection or pool names the group {group:?}: {advice}"
     ))
+}
+
+/// An NT hash in hexadecimal.
+fn hash_of_digits(digits: &[u8]) -> Option<Secret> {
+    let hash = base16ct::mixed::decode_vec(digits).map(Secret::new);
+    hash.ok().filter(|hash| hash.len() == 16)
 }
 
 impl Validator<'_> {
@@ -102,10 +110,7 @@ impl Validator<'_> {
     fn user(&mut self, table: UserTable, span: Range<usize>) -> User {
         let hashed = self.password(table.password, table.password_file, span.clone());
         let given = table.nt_hash.and_then(|digits| {
-            let hash = base16ct::mixed::decode_vec(digits.get_ref().0.expose()).map(Secret::new);
-            let hash = hash
-                .ok()
-                .filter(|hash| hash.len() == 16 && hashed.is_none());
+            let hash = hash_of_digits(digits.get_ref().0.expose()).filter(|_| hashed.is_none());
             if hash.is_none() {
                 let what = "invalid nt_hash, expected 32 hexadecimal digits in place of a password";
                 self.error(digits.span(), what);
@@ -135,28 +140,29 @@ impl Validator<'_> {
         file: Option<Spanned<PathBuf>>,
         span: Range<usize>,
     ) -> Option<Secret> {
-        let password = match (inline, file) {
+        let text = match (inline, file) {
             (None, None) => return None,
-            (Some(password), None) => Zeroizing::new(password.0.expose().to_vec()),
+            (Some(password), None) => {
+                let text = str::from_utf8(password.0.expose()).unwrap_or_default();
+                let text = text.trim_end_matches(['\r', '\n']);
+                if text.is_empty() {
+                    self.error(span, "invalid password, expected text that is not empty");
+                }
+                return Some(Secret::new(evergate_eap::nt_hash(text).to_vec()));
+            }
             (None, Some(file)) => match self.stored(&file, StoredValue::nt_hash) {
                 // Where the value is not available, the password still counts as given.
                 Some(stored) => return Some(stored.unwrap_or_default()),
-                None => self.private_file(&file)?,
+                None => self.secret_text(&file)?,
             },
             (Some(_), Some(_)) => {
                 self.error(span, "expected either \"password\" or \"password_file\"");
                 return None;
             }
         };
-        let text = std::str::from_utf8(crate::files::without_bom(&password)).unwrap_or_default();
-        let text = text.trim_end_matches(['\r', '\n']);
-        if text.is_empty() {
-            self.error(
-                span,
-                "invalid password, expected text in UTF-8 that is not empty",
-            );
-        }
-        Some(Secret::new(evergate_eap::nt_hash(text).to_vec()))
+        let digits = text.strip_prefix(NT_HASH_PREFIX);
+        let given = digits.and_then(|digits| hash_of_digits(digits.as_bytes()));
+        given.or_else(|| Some(Secret::new(evergate_eap::nt_hash(&text).to_vec())))
     }
 
     /// Refuses the groups of a user that no connection and no pool names. Members of such a group

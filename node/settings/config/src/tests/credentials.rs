@@ -174,6 +174,53 @@ fn certificates_keys_and_authorities_are_matched() {
 }
 
 #[test]
+fn a_chain_and_its_key_are_read_whole_without_line_ends_and_never_quoted() {
+    let dir = files();
+    let text = format!(
+        "{CONNECTION}[secrets.gw]\nfile = 'gw.key'\n[authorities.root]\ncacert = 'root.pem'\n"
+    );
+    let clean = read(dir.path(), &text).unwrap().policy;
+    let text = text.replace("chain.pem", "all").replace("gw.key", "all");
+    let parts = ["own.pem", "between.pem", "gw.key"]
+        .map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
+    let all = String::from_iter(parts.iter().map(|pem| pem.trim_end())).replace('\n', " ");
+    fs::write(dir.path().join("all"), &all).unwrap();
+    assert_eq!(read(dir.path(), &text).unwrap().policy, clean);
+    fs::write(dir.path().join("all"), &all[..all.len() - 10]).unwrap();
+    let problems = read(dir.path(), &text).unwrap_err();
+    let cause = "line 1: this BEGIN has no matching END: the file is cut off or damaged";
+    assert!(problems.iter().any(|p| p.message.ends_with(cause)));
+    assert!(problems.iter().all(|p| p.message.len() < 300));
+}
+
+#[test]
+fn a_password_file_is_read_like_a_file_with_a_key() {
+    let dir = files();
+    let hash = |file: &[u8]| {
+        fs::write(dir.path().join("carol"), file).unwrap();
+        let config = read(dir.path(), "[users.carol]\npassword_file = 'carol'").ok()?;
+        config.policy.users["carol"].nt_hash.clone()
+    };
+    let clean = hash(b"password").unwrap();
+    for file in [
+        &b"password \r\n"[..],
+        b"\xff\xfep\0a\0s\0s\0w\0o\0r\0d\0\r\0\n\0",
+        b"$NT$8846f7eaee8fb117ad06bdd830b7586c\n",
+    ] {
+        assert_eq!(hash(file).as_ref(), Some(&clean));
+    }
+    assert_eq!(hash(b"carol\npassword\n"), None);
+}
+
+#[test]
+fn a_configuration_is_read_in_utf16_and_refused_in_latin1_with_the_line() {
+    let read = |file: &[u8]| crate::Sources::read_from(file, Path::new("a.toml"));
+    assert_eq!(read(b"\xff\xfe#\0\xfc\0").unwrap().main, "#ü");
+    let said = read(b"[users]\n# Z\xfcrich\n").err().unwrap().to_string();
+    assert!(said.contains("line 2: the text is not in UTF-8"), "{said}");
+}
+
+#[test]
 fn what_does_not_fit_together_is_said() {
     let dir = files();
     let key = "[secrets.gw]\nfile = 'gw.key'\n";

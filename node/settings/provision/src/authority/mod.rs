@@ -27,7 +27,6 @@ use crate::{
 use base16ct::lower::encode_string as hex;
 use evergate_ike::{certificate::Certificate, identity::Identity};
 use rcgen::{CertificateParams, KeyPair, RevokedCertParams};
-use rustls_pki_types::{PrivateKeyDer, pem::PemObject};
 use std::{
     fs::{self, File},
     io,
@@ -133,8 +132,7 @@ impl Authority {
         }
         let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
         let lock = lock.map_err(at(&key))?;
-        let key = PrivateKeyDer::from_pem_slice(&Zeroizing::new(files::read(&key)?));
-        let key = Zeroizing::new(key.map_err(|_| rcgen::Error::CouldNotParseKeyPair)?);
+        let key = files::read_key(&key)?;
         Ok(Self {
             directory: directory.to_owned(),
             signer: Signer::new(

@@ -7,7 +7,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, IsCa, Issuer, KeyUsagePurpose, PublicKeyData, RsaKeySize,
     SubjectPublicKeyInfo,
 };
-use rustls_pki_types::{CertificateRevocationListDer, pem::PemObject};
 use std::{collections::BTreeMap, net::IpAddr};
 use time::{Duration, OffsetDateTime};
 use x509_cert::{
@@ -174,9 +173,8 @@ impl Signer {
         let mut latest = OffsetDateTime::now_utc();
         let mut entries =
             BTreeMap::from_iter(serials.iter().map(|serial| (serial.to_vec(), latest)));
-        for bytes in earlier {
-            let der = CertificateRevocationListDer::from_pem_slice(bytes)
-                .unwrap_or_else(|_| bytes.to_vec().into());
+        let files = earlier.iter().map(|file| evergate_files::crls(file));
+        for der in files.collect::<Result<Vec<_>, _>>()?.concat() {
             let list: CertificateList = Decode::from_der(&der)?;
             latest = latest.max(date(list.tbs_cert_list.this_update));
             for entry in list

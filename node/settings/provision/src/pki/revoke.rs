@@ -9,7 +9,6 @@ use crate::{
 };
 use base16ct::HexDisplay;
 use rcgen::RevokedCertParams;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
 use std::{
     fmt::Display,
     fs, io,
@@ -84,7 +83,7 @@ fn signed_list(
 
 /// The serial number of a certificate in PEM. `path` names it in errors.
 fn serial_in(pem: &[u8], path: &Path) -> Result<Vec<u8>, FileError> {
-    let der = CertificateDer::from_pem_slice(pem).map_err(|e| invalid(path, &e))?;
+    let der = evergate_files::certificate(pem).map_err(|e| invalid(path, &e))?;
     let certificate = EndEntityCert::try_from(&der).map_err(|e| invalid(path, &e))?;
     Ok(certificate.serial().to_vec())
 }
@@ -97,18 +96,19 @@ fn listed(path: &Path) -> Result<Vec<RevokedCertParams>, FileError> {
     }
 }
 
-/// The entries of a CRL in PEM. `path` names it in errors.
+/// The entries of all CRLs in a file. `path` names it in errors.
 fn entries_in(pem: &[u8], path: &Path) -> Result<Vec<RevokedCertParams>, FileError> {
-    let der = CertificateRevocationListDer::from_pem_slice(pem).map_err(|e| invalid(path, &e))?;
-    let list = BorrowedCertRevocationList::from_der(&der).map_err(|e| invalid(path, &e))?;
     let mut entries = Vec::new();
-    for revoked in &list {
-        let revoked = revoked.map_err(|e| invalid(path, &e))?;
-        let since = std::time::Duration::from_secs(revoked.revocation_date.as_secs());
-        entries.push(crl_entry(
-            revoked.serial_number,
-            OffsetDateTime::UNIX_EPOCH + since,
-        ));
+    for der in evergate_files::crls(pem).map_err(|e| invalid(path, &e))? {
+        let list = BorrowedCertRevocationList::from_der(&der).map_err(|e| invalid(path, &e))?;
+        for revoked in &list {
+            let revoked = revoked.map_err(|e| invalid(path, &e))?;
+            let since = std::time::Duration::from_secs(revoked.revocation_date.as_secs());
+            entries.push(crl_entry(
+                revoked.serial_number,
+                OffsetDateTime::UNIX_EPOCH + since,
+            ));
+        }
     }
     Ok(entries)
 }

@@ -12,7 +12,7 @@ use rustls::{
     ServerConfig,
     client::verify_server_name,
     crypto::aws_lc_rs::default_provider,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName},
     server::{ClientHello, ParsedCertificate, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -98,14 +98,11 @@ impl Files {
         let key = self.key.as_path();
         let stamp = self.stamp();
         let text = |path: &Path| fs::read(path).map_err(|e| unusable(path, e));
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text(cert)?).collect();
-        let chain = chain.unwrap_or_default();
+        let chain = evergate_files::certificates(&text(cert)?).map_err(|e| unusable(cert, e))?;
         let Some(end) = chain.first().and_then(|own| expiry(own)) else {
-            return Err(unusable(cert, "expected a certificate in PEM"));
+            return Err(unusable(cert, "the certificate is malformed"));
         };
-        // The parser's errors may quote the key.
-        let secret = PrivateKeyDer::from_pem_slice(&text(key)?)
-            .map_err(|_| unusable(key, "expected a private key in PEM, without a password"))?;
+        let secret = evergate_files::private_key(&text(key)?).map_err(|e| unusable(key, e))?;
         let certified =
             CertifiedKey::from_der(chain, secret, &default_provider()).map_err(|e| {
                 let cert = cert.display();

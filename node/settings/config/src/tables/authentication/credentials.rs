@@ -1,13 +1,12 @@
 //! Our certificates and raw public keys: read from their files, and matched with private keys.
 
-use crate::{files::without_bom, stored::StoredValue, validator::Validator};
+use crate::{stored::StoredValue, validator::Validator};
 use evergate_ike::{
     certificate::{Certificate, MAX_RAW_KEY},
     identity::Identity,
     policy::{AcmeCertificate, Authority, Credential, Ppk, PrivateKey, PublicCredential},
     signature::{KeyKind, is_same_key},
 };
-use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
 use std::path::PathBuf;
 use toml::Spanned;
 
@@ -23,9 +22,16 @@ impl Validator<'_> {
     /// A public key: its SubjectPublicKeyInfo in PEM or DER.
     pub(super) fn public_key(&mut self, file: &Spanned<PathBuf>) -> Option<(Vec<u8>, KeyKind)> {
         let bytes = self.file(file)?;
-        let der = match SubjectPublicKeyInfoDer::from_pem_slice(without_bom(&bytes)) {
+        let der = match evergate_files::public_key(&bytes) {
             Ok(key) => key.to_vec(),
-            Err(_) => bytes,
+            Err(error) => {
+                let path = file.get_ref().display();
+                self.error(
+                    file.span(),
+                    format!("{path} is not a usable public key: {error}"),
+                );
+                return None;
+            }
         };
         let kind = KeyKind::of(&der).filter(|_| der.len() <= MAX_RAW_KEY);
         if kind.is_none() {

@@ -1,7 +1,7 @@
 //! Keys in DNS (RFC 4025): the settings for those of peers, and the records for ours.
 
 use super::{AuthSetting, RemoteTable};
-use crate::{Severity, files::without_bom, validator::Validator};
+use crate::{Severity, validator::Validator};
 use base64ct::{Base64, Encoding};
 use evergate_ike::{
     certificate::Certificate,
@@ -62,7 +62,7 @@ impl Validator<'_> {
         let Some(bytes) = self.file(file) else {
             return Vec::new();
         };
-        anchors_in(&String::from_utf8_lossy(without_bom(&bytes))).unwrap_or_else(|why| {
+        anchors_in(&evergate_files::lossy_text(&bytes)).unwrap_or_else(|why| {
             let what = format!(
                 "{}: {why}, expected DNSKEY records such as \". IN DNSKEY 257 3 13 KEY\"",
                 file.get_ref().display()
