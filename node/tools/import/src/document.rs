@@ -83,9 +83,18 @@ impl Table {
         }
     }
 
-    /// Adds a password, which is the table's one secret.
+    /// Adds the contents of a `password_file`, as the table's one secret.
     pub(crate) fn password(&mut self, file: SecretFile) {
         (self.secret, self.password_at) = (Some(file), Some(self.lines.len()));
+    }
+
+    /// The path and the contents of the file with the table's secret.
+    pub(crate) fn secret_file(&self) -> Option<(String, Secret)> {
+        let SecretFile { path, secret } = self.secret.clone()?;
+        match self.password_at {
+            Some(_) => Some((path, secret)),
+            None => Some((path, evergate_config::secret_file_contents(&secret))),
+        }
     }
 
     /// Begins a table inside this one, which gets all further values.

@@ -2,7 +2,7 @@
 
 use crate::{
     ImportError, Note, NoteKind, SourceLocation,
-    document::{Document, Purpose},
+    document::{Document, Purpose, Table},
 };
 use evergate_files::Readers;
 use evergate_model::Secret;
@@ -27,6 +27,7 @@ pub struct Import {
     pub notes: Vec<Note>,
     /// The number of connections that are in effect.
     pub connections: usize,
+    /// The contents of the files with secrets, by their paths.
     secrets: BTreeMap<String, Secret>,
 }
 
@@ -40,13 +41,13 @@ impl Import {
             .notes
             .iter()
             .chain(parts.clone().flat_map(|t| &t.notes));
-        let secrets = parts.filter_map(|table| table.secret.clone());
+        let secrets = parts.filter_map(Table::secret_file);
         let connections = tables.filter(|t| t.key.starts_with("connections.") && !t.is_left_out());
         let mut import = Self {
             policy: format!("# Imported from {}\n", SourceLocation::new(source, 0)),
             notes: notes.cloned().collect(),
             connections: connections.count(),
-            secrets: secrets.map(|file| (file.path, file.secret)).collect(),
+            secrets: secrets.collect(),
         };
         if let Some(settings) = settings {
             import.policy += &format!("# and {}\n", SourceLocation::new(settings, 0));
@@ -92,8 +93,7 @@ impl Import {
 
     /// The relative paths and the contents of the secrets' files, and last of the policy's.
     pub fn files(&self) -> impl Iterator<Item = (&str, Secret)> {
-        let secrets = self.secrets.iter().map(|(path, secret)| {
-            let contents = evergate_config::secret_file_contents(secret);
+        let secrets = self.secrets.iter().map(|(path, contents)| {
             let line = [contents.expose(), b"\n"].concat();
             (path.as_str(), Secret::new(line))
         });

@@ -1,4 +1,4 @@
-//! Connections without a secret, and secrets without a connection.
+//! Connections without a secret, and secrets that are never used.
 
 use super::Concern;
 use crate::Severity;
@@ -6,7 +6,7 @@ use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{Connection, LocalAuth, Policy, RemoteAuth, Resources, SharedSecret, name_of},
 };
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let keys = SecretOwners::of(&policy.secrets);
@@ -28,7 +28,26 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     if !policy.connections.is_empty() {
         all.extend(unused(policy));
     }
+    all.extend(overridden(policy));
     all
+}
+
+/// Finds secrets that a later one with the same owners and another value overrides.
+fn overridden(policy: &Policy) -> Vec<Concern> {
+    let owners = |s: &SharedSecret| BTreeSet::from_iter(s.ids.iter().map(ToString::to_string));
+    let all = Vec::from_iter(policy.secrets.iter().map(|s| (owners(s), s)));
+    let last: HashMap<_, _> = all.iter().map(|(owners, s)| (owners, *s)).collect();
+    let pairs = all.iter().map(|(owners, s)| (*s, last[owners]));
+    pairs
+        .filter(|(earlier, last)| earlier.secret != last.secret)
+        .map(|(earlier, last)| {
+            let text = format!(
+                "secrets {:?} and {:?} have the same ids, and only the last is used",
+                earlier.name, last.name
+            );
+            Concern::new(Severity::Warning, "secret", &earlier.name, text)
+        })
+        .collect()
 }
 
 /// An authentication round with a pre-shared key: our identity, if configured, and the peer's
@@ -210,6 +229,18 @@ mod tests {
         // A key that lists us and another identity applies only to that identity.
         let other = format!("{TWO}[secrets.b]\nids = ['gw.test', 'c.test']\nsecret = 'l'\n");
         assert_eq!(super::super::testing::said(&other).len(), 2);
+    }
+
+    #[test]
+    fn of_two_keys_with_the_same_ids_the_first_is_named() {
+        let two = |second: &str| {
+            format!(
+                "[secrets.old]\nids = ['gw.test', 'a.test']\nsecret = 'k'\n\
+                 [secrets.new]\nids = ['a.test', 'gw.test']\nsecret = '{second}'\n"
+            )
+        };
+        only(&two("l"), "secret.old", "only the last is used");
+        nothing(&two("k"));
     }
 
     #[test]

@@ -95,8 +95,12 @@ fn entry(
     let new = |prefix: &str| Section::new(&format!("{prefix}-{number}"), at);
     let kind = kind.text.to_ascii_uppercase();
     let section = match (kind.as_str(), arguments) {
-        ("PSK" | "EAP" | "XAUTH", [key]) => {
-            let mut section = new(if kind == "PSK" { "ike" } else { "eap" });
+        ("PSK" | "EAP" | "XAUTH" | "NTLM", [key]) => {
+            let mut section = new(match kind.as_str() {
+                "PSK" => "ike",
+                "NTLM" => "ntlm",
+                _ => "eap",
+            });
             for (index, owner) in owners.iter().enumerate() {
                 let mut id = Setting::new("id", owner.text, at.clone());
                 if format == Format::Libreswan {
@@ -133,7 +137,6 @@ fn entry(
             }
             section
         }
-        ("NTLM", _) => new("ntlm"),
         ("PIN", _) => new("token"),
         _ => {
             let note = at.note(LeftOut, "the type or form of this secret is not known");

@@ -13,6 +13,8 @@ use crate::{
     tree::{Section, Setting},
     values,
 };
+use aws_lc_rs::digest::{SHA256, digest};
+use evergate_config::MAX_NAME;
 use evergate_ike::identity::{IdPattern, Identity};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use std::net::IpAddr;
@@ -28,10 +30,12 @@ pub(super) struct Connection {
 }
 
 pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connection {
+    shorten_name(&mut section);
     let mut table = Table::new("connections", &section.name, &section.origin);
     keywords::normalise(&mut section, Format::Swanctl, Place::Connection);
     let mut children = section.take_group("children");
     for child in &mut children {
+        shorten_name(child);
         keywords::normalise(child, Format::Swanctl, Place::Child);
     }
     if !children.is_empty() && children.iter().all(child::is_shunt) {
@@ -39,6 +43,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
     }
     ignored::take(&mut section, Format::Swanctl, Place::Connection);
     version(&mut section);
+    nat_port(&mut section);
     let has_pools = section.get("pools").is_some();
     let local = addresses(&mut section, "local_addrs");
     let remote = addresses(&mut section, "remote_addrs");
@@ -87,6 +92,34 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
         table,
         specificity: [by_identity, narrowness(&remote), narrowness(&local)],
         identities,
+    }
+}
+
+/// Cuts a name that is too long for us. A hash of the whole keeps it apart from similar names.
+fn shorten_name(section: &mut Section) {
+    if section.name.chars().count() > MAX_NAME {
+        let hash = digest(&SHA256, section.name.as_bytes());
+        let hash = base16ct::lower::encode_string(&hash.as_ref()[..4]);
+        let start = String::from_iter(section.name.chars().take(MAX_NAME - 1 - hash.len()));
+        let name = format!("{start}-{hash}");
+        section.remark(
+            Changed,
+            &format!("the name is too long, and becomes {name}"),
+        );
+        section.name = name;
+    }
+}
+
+/// Members listen on the port for NAT traversal anyway, and `ike_port` must be another.
+fn nat_port(section: &mut Section) {
+    if section.value("local_port") == Some("4500")
+        && let Some(port) = section.take("local_port")
+    {
+        section.note(
+            &port,
+            Changed,
+            "peers can use both 500 and 4500, without any setting",
+        );
     }
 }
 

@@ -39,7 +39,6 @@ pub(super) fn secrets(
     let mut tables = Vec::new();
     let mut names = Names::default();
     let mut keys = store.keys.clone();
-    let mut seen = BTreeSet::new();
     let mut sections = root.take_group("secrets");
     // Of keys that fit equally well Libreswan uses the first, and we use the last.
     if store.format == Format::Libreswan {
@@ -48,13 +47,6 @@ pub(super) fn secrets(
     for mut section in sections {
         let is = |prefix: &str| section.name.starts_with(prefix);
         if is("ike") {
-            let ids = section.settings.iter().filter(|s| s.key.starts_with("id"));
-            if !seen.insert(BTreeSet::from_iter(ids.map(|id| id.value.clone()))) {
-                section.remark(
-                    Changed,
-                    "of several keys with the same owners, only the last in this policy is used",
-                );
-            }
             tables.extend(shared(section, &mut names, ours, store.format));
         } else if is("ppk") {
             tables.push(ppk(section, &mut names));
@@ -70,10 +62,9 @@ pub(super) fn secrets(
             table.notes = section.finish(&[]);
             tables.push(table);
         } else {
-            let why = match (is("token"), is("ntlm")) {
-                (true, _) => "tokens are not supported",
-                (_, true) => "this user cannot log in: add [users.NAME] with nt_hash",
-                _ => "this kind of secret is not known",
+            let why = match is("token") {
+                true => "tokens are not supported",
+                false => "this kind of secret is not known",
             };
             section.remark(LeftOut, why);
             root.notes.append(&mut section.notes);
@@ -267,7 +258,8 @@ fn signer(path: &Path, files: &[CertificateFile]) -> Result<usize, String> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|f| f.take(MAX_CRL).read_to_end(&mut bytes));
     read.map_err(|error| error.to_string())?;
-    let crl = Crl::parse(&bytes).map_err(|error| error.to_string())?;
+    let der = evergate_files::crl(&bytes).map_err(|error| error.to_string())?;
+    let crl = Crl::parse(&der).map_err(|error| error.to_string())?;
     let has_signed = |c: &Certificate| c.is_ca && crl.is_signed_by(&c.spki);
     let found = files
         .iter()

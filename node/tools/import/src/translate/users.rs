@@ -7,10 +7,13 @@ use crate::{
     store::{CertificateFile, CredentialStore},
     tree::{Section, Setting},
 };
+use evergate_config::NT_HASH_PREFIX;
+use evergate_files::secret_line;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::user_name,
 };
+use evergate_model::Secret;
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// The password of each user.
@@ -27,7 +30,8 @@ pub(super) fn translate(
         gateways.extend(gateways_of(connection, store));
     }
     let group = root.sections.iter_mut().find(|s| s.name == "secrets");
-    let sections = group.map(|group| ["eap", "xauth"].map(|kind| group.take_sections(kind)));
+    let sections =
+        group.map(|group| ["eap", "xauth", "ntlm"].map(|kind| group.take_sections(kind)));
     let mut tables = Vec::new();
     let mut passwords = Passwords::new();
     let mut files = Names::default();
@@ -48,10 +52,11 @@ pub(super) fn translate(
     (tables, passwords)
 }
 
-/// The user of an identity that is not a pattern.
+/// The user of an identity that is not a pattern. As at a login, a Windows domain does not count.
 pub(super) fn name(id: &str) -> Option<String> {
     let is_pattern = id.starts_with('%') || id.contains('*');
-    user_name(identity::without_type(id)).filter(|_| !is_pattern)
+    let id = identity::without_type(id);
+    user_name(id.split_once('\\').map_or(id, |(_, user)| user)).filter(|_| !is_pattern)
 }
 
 /// The identities of the end that users log in to: ours, unless we are the user.
@@ -114,7 +119,10 @@ fn owners(section: &mut Section, gateways: &[Identity], known: &Passwords) -> Ve
             Some(name) if known.contains_key(&name) => "only the user's first password is valid",
             Some(name) => {
                 names.push(name);
-                continue;
+                if !id.value.contains('\\') {
+                    continue;
+                }
+                "the user logs in with any domain, or without one"
             }
         };
         section.note(&id, Changed, why);
@@ -123,10 +131,25 @@ fn owners(section: &mut Section, gateways: &[Identity], known: &Passwords) -> Ve
 }
 
 fn password(section: &mut Section, owners: &[String], files: &mut Names) -> Option<SecretFile> {
-    let file = secret(section, &files.like(owners.first()?), "password")?;
-    let is_text = std::str::from_utf8(file.secret.expose()).is_ok();
-    if !is_text {
-        section.remark(LeftOut, "a password must be text");
-    }
-    is_text.then_some(file)
+    let mut file = secret(section, &files.like(owners.first()?), "password")?;
+    let bytes = file.secret.expose();
+    let contents = match section.name.starts_with("ntlm") {
+        true if bytes.len() == 16 => {
+            Ok(NT_HASH_PREFIX.to_owned() + &base16ct::lower::encode_string(bytes))
+        }
+        true => Err("an NT hash must have 32 hexadecimal digits"),
+        false => password_file(bytes).ok_or("a password must be one line of text"),
+    };
+    let contents = contents.map_err(|why| section.remark(LeftOut, why)).ok()?;
+    file.secret = Secret::new(contents.into_bytes());
+    Some(file)
+}
+
+/// The contents of a file that is read back as exactly this password.
+fn password_file(password: &[u8]) -> Option<String> {
+    let text = str::from_utf8(password).ok()?;
+    let is_same = |file: &String| secret_line(file.as_bytes()).is_ok_and(|line| *line.text == text);
+    [text.to_owned(), format!("\"{text}\"")]
+        .into_iter()
+        .find(is_same)
 }

@@ -54,6 +54,28 @@ fn a_gateway_among_the_owners_of_a_password_is_no_user() {
     let users = done.policy.users.keys();
     assert!(users.eq(["carol", "dave", "erin", "john@vpn.example"]));
     done.notes(Changed, "id-1 = VPN.example: the gateway is no user");
-    done.notes(LeftOut, "nt_hash");
+    done.notes(LeftOut, "an NT hash must have 32");
     done.has(&["max_devices = 0"]);
+}
+
+#[test]
+fn users_keep_their_passwords_with_a_hash_a_domain_or_odd_characters() {
+    let host = Host::new(Some(Format::StrongSwan));
+    host.write(
+        "etc/ipsec.secrets",
+        "frank : NTLM 0x8846f7eaee8fb117ad06bdd830b7586c\nCORP\\carol : EAP \"password\"\n\
+         dave : EAP \"0x12\"\nerin : EAP \" blank \"\n",
+    );
+    let done = host.import("conn a\n leftauth=psk\n rightauth=eap-mschapv2\n auto=add\n");
+    let typed = "[users]\nfrank.password = 'password'\ncarol.password = 'password'\n\
+                 dave.password = '0x12'\nerin.password = ' blank '";
+    let typed = evergate_config::parse(typed, ".".as_ref()).unwrap().policy;
+    for name in ["frank", "carol", "dave", "erin"] {
+        assert_eq!(
+            done.policy.users[name].nt_hash, typed.users[name].nt_hash,
+            "{name}"
+        );
+    }
+    done.notes(Changed, "with any domain");
+    assert!(!done.import.policy.contains("8846f7"));
 }

@@ -169,3 +169,24 @@ carol : EAP \"hunter2\"\n: hunter2\ninclude more.*",
             .ends_with("more.secrets:2: expected [ID ...] : TYPE SECRET")
     );
 }
+
+#[test]
+fn long_names_port_4500_and_utf16_leave_nothing_out() {
+    let host = Host::new(Some(Format::StrongSwan));
+    host.write("etc/ipsec.secrets", "\u{feff}: PSK \"hunter2\"\r\n");
+    let conn = |n: u8| {
+        format!(
+            "conn {}{n}\r\n authby=secret\r\n leftikeport=4500\r\n right=198.51.100.{n}\r\n \
+             auto=add\r\n",
+            "x".repeat(70)
+        )
+    };
+    let text = format!("\u{feff}{}{}", conn(1), conn(2));
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    host.write("etc/windows.conf", utf16);
+    let done = host.import("include windows.conf\n");
+    assert_eq!((done.policy.connections.len(), done.children()), (2, 2));
+    done.notes(Changed, "the name is too long");
+    done.notes(Changed, "both 500 and 4500");
+    assert!(!done.import.policy.contains("ike_port"));
+}
