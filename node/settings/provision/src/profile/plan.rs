@@ -242,11 +242,15 @@ impl<'a> Plan<'a> {
             true => Identity::Fqdn(self.address.as_str().into()),
             false => self.remote_id.clone(),
         };
+        let wildcard = self.address.split_once('.');
+        let wildcard = wildcard.map(|(_, domain)| Identity::Fqdn(format!("*.{domain}").into()));
+        let is_named = own.confirms(&checked);
+        let by_wildcard = windows && !is_named && wildcard.is_some_and(|name| own.confirms(&name));
         let unnamed = format!("does not name {checked}");
         let key = format!("has an {} key: use RSA", own.key);
         let flaws = [
             (is_stale(own), "has expired, or is not valid yet"),
-            (!own.confirms(&checked), unnamed.as_str()),
+            (!is_named && !by_wildcard, unnamed.as_str()),
             (unusable_key, key.as_str()),
             (
                 (apple || windows) && !own.has_server_auth(),
@@ -264,7 +268,14 @@ impl<'a> Plan<'a> {
         let is_users_stale = self.certificate.is_some_and(|c| is_stale(&c.certificate));
         let stale =
             is_users_stale.then_some("the user's certificate has expired, or is not valid yet");
-        let remarks = self.remarks().chain(self.unmet_settings());
+        let by_wildcard = by_wildcard.then_some(
+            "the gateway's certificate has this address only as a wildcard, which Windows is \
+             reported to accept, but other clients do not",
+        );
+        let remarks = self
+            .remarks()
+            .chain(self.unmet_settings())
+            .chain(by_wildcard);
         flaws
             .chain(stale.into_iter().chain(remarks).map(str::to_owned))
             .collect()

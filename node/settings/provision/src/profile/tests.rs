@@ -113,6 +113,10 @@ fn a_certificate_that_a_client_refuses_is_a_warning() {
     let by_address = || certificate(&["192.0.2.2"], |_| {});
     assert_eq!(warnings(Format::Apple, by_address(), "192.0.2.2"), "");
     assert!(warnings(Format::Windows, by_address(), "192.0.2.2").contains("does not name"));
+    let wildcard = || certificate(&["*.example.org"], |_| {});
+    let said = warnings(Format::Windows, wildcard(), "vpn.example.org");
+    assert!(said.contains("only as a wildcard") && !said.contains("will refuse"));
+    assert!(warnings(Format::Windows, wildcard(), "a.vpn.example.org").contains("does not name"));
     let plain = || certificate(&["a.test"], |p| p.extended_key_usages.clear());
     let for_android = warnings(Format::Android, plain(), "a.test");
     assert!(for_android.contains("no RSA key") && !for_android.contains("serverAuth"));
