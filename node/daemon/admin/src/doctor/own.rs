@@ -19,7 +19,7 @@ use evergate_proto::admin::{Finding, Severity};
 use evergate_state::State;
 use evergate_tasks::Task;
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// Grace period for a configured tunnel to come up.
 const TUNNEL_GRACE: Duration = Duration::from_secs(10);
