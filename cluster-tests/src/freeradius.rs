@@ -1,4 +1,4 @@
-//! Debian's FreeRADIUS on a host of the lab, run by hand, and its `radclient`.
+//! Debian's FreeRADIUS on a host of the lab, run by hand, its `radclient`, and a proxy before it.
 
 use crate::lab::{Lab, walk};
 use crate::pki::Certificate;
@@ -12,6 +12,9 @@ use std::path::PathBuf;
 /// The secret that it shares with the members of a cluster.
 pub const SECRET: &str = "a secret of the drills' RADIUS";
 
+/// The settings of a server group that goes through [the proxy](FreeRadius::start_proxy).
+pub const BY_PROXY: &str = "auth_port = 11812\nacct_port = 11812";
+
 /// The configuration that the package ships.
 const SHIPPED: &str = "/etc/freeradius/3.0";
 
@@ -24,6 +27,8 @@ pub struct FreeRadius {
     process: Option<Process>,
     /// The `slapd` on its host, if there is one.
     directory: Option<Process>,
+    /// The `radsecproxy` on its host, if there is one.
+    proxy: Option<Process>,
     namespace: String,
     dir: PathBuf,
 }
@@ -50,6 +55,7 @@ impl FreeRadius {
         Ok(Self {
             process: None,
             directory: None,
+            proxy: None,
             namespace: lab.namespace(&host),
             dir,
         })
@@ -62,6 +68,7 @@ impl FreeRadius {
         let server = Self {
             process: None,
             directory: None,
+            proxy: None,
             namespace: lab.namespace(&host),
             dir: lab.dir_of(&host)?,
         };
@@ -137,6 +144,24 @@ impl FreeRadius {
         until(secs(60), "OpenLDAP serves", || {
             let said = tail(slapd.log_path(), 10);
             ensure!(said.contains("slapd starting"), "{said}");
+            Ok(true)
+        })
+    }
+
+    /// Starts Debian's radsecproxy on its host. It passes the requests of the outer network on to a
+    /// server that has the shipped configuration.
+    pub fn start_proxy(&mut self) -> Result<()> {
+        let config = self.dir.join("radsecproxy.conf");
+        let text = include_str!("radsecproxy.conf").replace("$SECRET", SECRET);
+        fs::write(&config, text)?;
+        let config = config.to_str().context("path")?;
+        let inside = ["ip", "netns", "exec", &self.namespace];
+        let command = [&inside[..], &["/usr/sbin/radsecproxy", "-f", "-c", config]].concat();
+        let log = self.dir.join("radsecproxy.log");
+        self.proxy = Some(Process::start(&command, &[], &log)?);
+        until(secs(60), "radsecproxy serves", || {
+            let said = tail(&log, 10);
+            ensure!(said.contains("listening for udp"), "{said}");
             Ok(true)
         })
     }

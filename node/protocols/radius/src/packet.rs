@@ -135,7 +135,8 @@ impl Packet {
     }
 
     /// Makes a request. Its first attribute is a Message-Authenticator, so that nothing can be put
-    /// before it to find an MD5 collision (CVE-2024-3596).
+    /// before it to find an MD5 collision (CVE-2024-3596). An Accounting-Request must have none
+    /// (RFC 3579 §3.3), and some proxies discard one that has.
     ///
     /// # Errors
     /// [`PacketError::TooLong`].
@@ -148,8 +149,12 @@ impl Packet {
         attributes: &Attributes,
         secret: &Secret,
     ) -> Result<Self, PacketError> {
+        if code == Code::AccountingRequest {
+            // RFC 2866 §3.
+            return Ok(Self::new(code, id, ZEROS, attributes.clone())?.sealed(secret));
+        }
         if !matches!(code, Code::AccessRequest | Code::StatusServer) {
-            // RFC 2866 §3, RFC 5176 §2.3.
+            // RFC 5176 §2.3.
             return Ok(Self::signed(code, id, ZEROS, attributes, secret)?.sealed(secret));
         }
         let mut random = ZEROS;
@@ -230,6 +235,24 @@ impl Packet {
         self.verify_signature(&request.authenticator, secret)
     }
 
+    fn new(
+        code: Code,
+        id: u8,
+        authenticator: [u8; 16],
+        attributes: Attributes,
+    ) -> Result<Self, PacketError> {
+        let packet = Self {
+            code,
+            id,
+            authenticator,
+            attributes,
+        };
+        match packet.length() > MAX_PACKET {
+            true => Err(PacketError::TooLong),
+            false => Ok(packet),
+        }
+    }
+
     /// A packet whose Message-Authenticator is computed over this authenticator.
     fn signed(
         code: Code,
@@ -240,15 +263,7 @@ impl Packet {
     ) -> Result<Self, PacketError> {
         let mut all = vec![(Attribute::MESSAGE_AUTHENTICATOR, ZEROS.to_vec())];
         all.extend_from_slice(&attributes.0);
-        let mut packet = Self {
-            code,
-            id,
-            authenticator,
-            attributes: Attributes(all),
-        };
-        if packet.length() > MAX_PACKET {
-            return Err(PacketError::TooLong);
-        }
+        let mut packet = Self::new(code, id, authenticator, Attributes(all))?;
         packet.attributes.0[0].1 = packet.signature(&authenticator, secret).to_vec();
         Ok(packet)
     }

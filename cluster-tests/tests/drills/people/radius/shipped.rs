@@ -5,7 +5,7 @@ use super::group;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::duo::{C1, Duo};
 use evergate_cluster_tests::eap::{Eap, USER};
-use evergate_cluster_tests::freeradius::FreeRadius;
+use evergate_cluster_tests::freeradius::{BY_PROXY, FreeRadius};
 use evergate_cluster_tests::lab::PROTECTED;
 use evergate_cluster_tests::logins::script;
 use evergate_cluster_tests::pki::{Key, Pki};
@@ -82,12 +82,14 @@ fn as_boss(duo: &Duo, method: &str) -> Result<String> {
     )
 }
 
+/// The requests go through radsecproxy, which is stricter about accounting than FreeRADIUS.
 #[drill]
 fn by_default_nobody_logs_in_under_another_name() -> Result<()> {
-    let (mut server, mut duo, _pki) = start("")?;
+    let (mut server, mut duo, _pki) = start(&format!("{BY_PROXY}\naccounting = true"))?;
     let carol = format!("{USER} Cleartext-Password := \"of carol\"");
     server.insert("mods-config/files/authorize", "", &carol)?;
     server.start()?;
+    server.start_proxy()?;
     for method in ["PEAP", "TTLS"] {
         assert_eq!(as_boss(&duo, method)?, "refused with EAP-Failure");
     }
@@ -98,6 +100,9 @@ fn by_default_nobody_logs_in_under_another_name() -> Result<()> {
         duo.peer.terminate(C1)?;
     }
     ensure!(!duo.member.log()?.contains("login_throttled"));
+    for status in ["Start", "Stop"] {
+        assert_eq!(server.record(status, 6)?["User-Name"], USER);
+    }
     duo.lab.passed();
     Ok(())
 }

@@ -58,6 +58,17 @@ fn what_grants_or_carries_eap_needs_a_message_authenticator() {
 }
 
 #[test]
+fn an_accounting_request_has_a_checksum_and_no_message_authenticator() {
+    let mut all = Attributes::default();
+    all.push_integer(Attribute::ACCT_STATUS_TYPE, 1);
+    let request = Packet::request(Code::AccountingRequest, 7, &all, &secret()).unwrap();
+    assert_eq!(*request.attributes(), all);
+    assert_eq!(request.verify_request(&secret()), Ok(()));
+    let forged = request.verify_request(&other_secret());
+    assert_eq!(forged, Err(PacketError::Forged));
+}
+
+#[test]
 fn a_packet_has_at_most_4096_bytes() {
     let request = |length| {
         let mut all = Attributes::default();
@@ -115,7 +126,9 @@ proptest! {
     ) {
         let packet = Packet::request(code, id, &all, &secret()).unwrap();
         let first = packet.attributes().iter().next().map(|(kind, _)| kind);
-        prop_assert_eq!(first, Some(Attribute::MESSAGE_AUTHENTICATOR));
+        if code != Code::AccountingRequest {
+            prop_assert_eq!(first, Some(Attribute::MESSAGE_AUTHENTICATOR));
+        }
         prop_assert_eq!(Packet::parse(&[packet.to_bytes(), padding].concat()), Ok(packet));
     }
 
