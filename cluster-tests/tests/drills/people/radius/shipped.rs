@@ -83,11 +83,14 @@ fn as_boss(duo: &Duo, method: &str) -> Result<String> {
 }
 
 /// The requests go through radsecproxy, which is stricter about accounting than FreeRADIUS.
+/// The server does not answer Accounting-On.
 #[drill]
 fn by_default_nobody_logs_in_under_another_name() -> Result<()> {
     let (mut server, mut duo, _pki) = start(&format!("{BY_PROXY}\naccounting = true"))?;
     let carol = format!("{USER} Cleartext-Password := \"of carol\"");
     server.insert("mods-config/files/authorize", "", &carol)?;
+    let deaf = "if (&Acct-Status-Type == Accounting-On) {\ndo_not_respond\n}";
+    server.insert("sites-available/default", "\npreacct {", deaf)?;
     server.start()?;
     server.start_proxy()?;
     for method in ["PEAP", "TTLS"] {

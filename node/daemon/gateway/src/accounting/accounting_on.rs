@@ -6,11 +6,15 @@ use evergate_ike::policy::{Policy, RadiusGroup};
 use evergate_state::{Command, State};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 evergate_catalog::limits! {
-    /// Attempts to send Accounting-On. Other accounting records wait meanwhile, and the servers may
-    /// not accept this kind of record.
+    /// Attempts to send Accounting-On. The servers may not accept this kind of record.
     const MAX_ATTEMPTS: u32 = 20;
+
+    /// Time for which accounting records wait for Accounting-On. Then it is given up, because a
+    /// later one would close their sessions.
+    pub(super) const HEAD_START: Duration = Duration::from_secs(1);
 }
 
 /// Pause between two attempts.
@@ -79,13 +83,27 @@ fn speaks_for_siblings(service: &GatewayService, policy: &Policy) -> bool {
     first.is_none_or(|first| first == service.gateway)
 }
 
-/// Sends Accounting-On until it is acknowledged, no longer needed, or given up. Returns whether the
-/// group's other records may follow.
-pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> bool {
+/// Sends Accounting-On until it is acknowledged, no longer needed, or given up, at the latest when
+/// other records are `overdue`. Returns whether these may follow.
+pub(super) async fn send(
+    service: &GatewayService,
+    group: &str,
+    nas: IpAddr,
+    overdue: &CancellationToken,
+) -> bool {
+    tokio::select! {
+        biased;
+        () = overdue.cancelled() => {}
+        // Another gateway with this NAS address may give up first.
+        () = service.wait_for(None, |state| !state.owes_accounting_on(group, nas)) => {}
+        () = attempts(service, group, nas) => {}
+    }
+    let group = group.to_owned();
+    service.report(Command::AnnounceNas { group, nas }).await
+}
+
+async fn attempts(service: &GatewayService, group: &str, nas: IpAddr) {
     for _ in 0..MAX_ATTEMPTS {
-        if !service.parts.log.read(|s| s.owes_accounting_on(group, nas)) {
-            break;
-        }
         let policy = service.parts.policy.load_full();
         // If all gateways share the NAS address, the other gateways wait for the first gateway.
         let is_common = policy
@@ -100,6 +118,4 @@ pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> 
         }
         sleep(PAUSE).await;
     }
-    let group = group.to_owned();
-    service.report(Command::AnnounceNas { group, nas }).await
 }

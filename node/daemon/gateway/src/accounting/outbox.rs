@@ -100,8 +100,27 @@ struct Queue {
     /// A NAS address whose Accounting-On must precede the sessions' records, and whether that
     /// request is in flight.
     first: Option<(IpAddr, bool)>,
+    /// The time since which records have waited for Accounting-On, of one address or several.
+    held_since: Option<Instant>,
+    /// Cancelled once they have waited for long enough.
+    overdue: CancellationToken,
     under_way: usize,
     paused_until: Option<Instant>,
+}
+
+impl Queue {
+    fn limit_head_start(&mut self) {
+        if self.first.is_none() || self.waiting.is_empty() {
+            if self.held_since.take().is_some() {
+                self.overdue = CancellationToken::new();
+            }
+            return;
+        }
+        let since = self.held_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= accounting_on::HEAD_START {
+            self.overdue.cancel();
+        }
+    }
 }
 
 struct Outbox<'s> {
@@ -184,13 +203,15 @@ impl Outbox<'_> {
             return std::mem::take(&mut self.leased).cancel();
         }
         for (group, queue) in &mut self.queues {
+            queue.limit_head_start();
             if let Some((nas, is_sent @ false)) = &mut queue.first {
                 *is_sent = true;
                 let group = group.clone();
                 let nas = *nas;
                 let leased = self.leased.clone();
+                let overdue = queue.overdue.clone();
                 let sent = async move {
-                    let sent = accounting_on::send(service, &group, nas);
+                    let sent = accounting_on::send(service, &group, nas, &overdue);
                     let is_done = leased.run_until_cancelled(sent).await == Some(true);
                     (group, None, is_done)
                 };

@@ -2,6 +2,7 @@
 
 use super::{net::Net, plane::Plane};
 use crate::{
+    accounting::record::{Accounting, AccountingRecord, RecordKind},
     admission::{AdmissionControl, exchanges::KeyExchangePool, half_open},
     clock::{ClusterClock, calendar},
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
@@ -241,6 +242,8 @@ pub(super) struct Rules {
     pub(super) are_awaited: AtomicBool,
     /// Cancelled once they are made.
     pub(super) made: CancellationToken,
+    /// The accounting records that were sent, with `None` for Accounting-On.
+    pub(super) booked: Mutex<Vec<Option<RecordKind>>>,
     can_commit: watch::Sender<bool>,
     disk: Disk,
 }
@@ -288,22 +291,21 @@ impl Process for Rules {
     }
 }
 
-/// A process without RADIUS and other gateways.
-struct Alone;
-
-impl crate::accounting::record::Accounting for Alone {
+/// RADIUS servers that acknowledge every record but Accounting-On.
+impl Accounting for Rules {
     fn announce(&self, _: Arc<Policy>, _: &str, _: IpAddr) -> BoxFuture<'static, bool> {
+        self.booked.lock().push(None);
+        std::future::pending().boxed()
+    }
+
+    fn send(&self, _: Arc<Policy>, record: AccountingRecord) -> BoxFuture<'static, bool> {
+        self.booked.lock().push(Some(record.kind));
         std::future::ready(true).boxed()
     }
-
-    fn send(
-        &self,
-        _: Arc<Policy>,
-        _: crate::accounting::record::AccountingRecord,
-    ) -> BoxFuture<'static, bool> {
-        Box::pin(std::future::pending())
-    }
 }
+
+/// A process without other gateways.
+struct Alone;
 
 impl Destinations for Alone {
     fn for_new_peer(&self, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
@@ -374,7 +376,7 @@ impl Spare {
             admission,
             exchanges: Arc::new(KeyExchangePool::start().unwrap()),
             authenticator: Arc::new(Nobody),
-            accounting: Arc::new(Alone),
+            accounting: Arc::clone(&rules) as _,
             destinations: Arc::new(Alone),
             process: Arc::clone(&rules) as _,
             ivs: evergate_ike::sa::IvCounter::new,

@@ -1,5 +1,6 @@
 //! End-to-end gateway tests over an in-memory network.
 
+mod accounting;
 mod holdover;
 mod lab;
 mod moves;
