@@ -129,6 +129,7 @@ impl Setup {
              [ppks.p]\nids = ['ppk']\nsecret = 'a post-quantum pre-shared key of some length{}'\n\
              [radius.r]\nservers = ['192.0.2.9']\nsecret = 'a secret of the RADIUS server'\n\
              methods = ['mschapv2', 'tls', 'peap']\nreturns_inner_name = true\n\
+             checks_certificate_name = true\n\
              [authorities.root]\ncacert = 'root.der'\n",
             twist(Credential::SharedKey),
             twist(Credential::Password),

@@ -108,7 +108,7 @@ fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy 
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
     let cleared = former.merge(&config.policy, present);
     let mut policy = config.present_tables.merge(&config.policy, &cleared);
-    config.keep_exclusive(&mut policy, present);
+    config.keep_former_defaults(&mut policy, present);
     policy
 }
 

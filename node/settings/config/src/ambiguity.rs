@@ -2,7 +2,7 @@
 //! on working, but no change may add one.
 
 use crate::{PolicyTable, Severity, validator::Validator};
-use evergate_ike::policy::{ChildConfig, Policy};
+use evergate_ike::policy::{ChildConfig, Policy, RadiusGroup};
 use evergate_model::selector::TrafficSelector;
 use std::ops::Range;
 
@@ -22,6 +22,8 @@ pub(crate) enum AmbiguousSetting {
     HostBits(TrafficSelector),
     /// The child of this name has a protocol or a port, and says nothing about other traffic.
     OtherTraffic(String),
+    /// A RADIUS group relays EAP-TLS, and does not say that its servers check the user's name.
+    CertificateName,
 }
 
 impl Ambiguity {
@@ -30,6 +32,7 @@ impl Ambiguity {
         match self.setting {
             AmbiguousSetting::HostBits(_) => (PolicyTable::Access, "rule"),
             AmbiguousSetting::OtherTraffic(_) => (PolicyTable::Connections, "connection"),
+            AmbiguousSetting::CertificateName => (PolicyTable::Radius, "RADIUS group"),
         }
     }
 
@@ -47,6 +50,10 @@ impl Ambiguity {
                 !connection
                     .and_then(|c| c.child(child))
                     .is_some_and(is_alike)
+            }
+            AmbiguousSetting::CertificateName => {
+                let old = policy.radius_group(&self.name);
+                !old.is_some_and(RadiusGroup::relays_unproven_names)
             }
         }
     }

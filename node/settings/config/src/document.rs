@@ -166,8 +166,10 @@ pub struct Config {
     pub warnings: Vec<Problem>,
     /// The settings that can be read in two ways. They are among the warnings too.
     pub ambiguities: Vec<crate::Ambiguity>,
-    /// The interfaces without the key `exclusive`; see [`Self::keep_exclusive`].
+    /// The interfaces without the key `exclusive`; see [`Self::keep_former_defaults`].
     pub unstated_exclusive: Vec<String>,
+    /// The RADIUS groups without the key `methods`; see [`Self::keep_former_defaults`].
+    pub unstated_methods: Vec<String>,
     /// The number of `stored:` references in the document.
     pub reference_count: usize,
     /// Source locations of the document's tables.
@@ -175,6 +177,13 @@ pub struct Config {
 }
 
 impl Config {
+    /// Leaves keys that this document does not name as the `present` policy has them, where that is
+    /// a former default on which peers may depend.
+    pub fn keep_former_defaults(&self, policy: &mut Policy, present: &Policy) {
+        self.keep_exclusive(policy, present);
+        self.keep_relayed_methods(policy, present);
+    }
+
     /// Whether this member only votes.
     pub fn is_arbiter(&self) -> bool {
         let both = self.member.as_ref().zip(self.cluster.as_ref());
@@ -284,6 +293,7 @@ impl Validator<'_> {
             warnings: self.problems,
             ambiguities: self.ambiguities,
             unstated_exclusive: self.unstated_exclusive,
+            unstated_methods: self.unstated_methods,
             reference_count: self.reference_count,
             locations: TableLocations(self.names.into_iter().map(locate).collect()),
         })

@@ -284,6 +284,7 @@ fn parse_from(
         has_unusable_key: false,
         ambiguities: Vec::new(),
         unstated_exclusive: Vec::new(),
+        unstated_methods: Vec::new(),
         plane: plane.or_else(|| file.member.as_ref().map(|_| DataplaneTable::default())),
         clustered: file.cluster.is_some(),
         is_of_member: file.member.is_some(),
@@ -294,7 +295,7 @@ fn parse_from(
     let mut config = validator.document(file, present_tables)?;
     if let Some(present) = present {
         let mut policy = std::mem::take(&mut config.policy);
-        config.keep_exclusive(&mut policy, present);
+        config.keep_former_defaults(&mut policy, present);
         config.policy = policy;
     }
     Ok(Config {

@@ -33,6 +33,8 @@ pub(crate) struct Validator<'a> {
     pub(crate) ambiguities: Vec<crate::Ambiguity>,
     /// The interfaces without the key `exclusive`.
     pub(crate) unstated_exclusive: Vec<String>,
+    /// The RADIUS groups without the key `methods`.
+    pub(crate) unstated_methods: Vec<String>,
     /// The data plane of the member that the file belongs to.
     pub(crate) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.

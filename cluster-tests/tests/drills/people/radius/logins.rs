@@ -102,7 +102,8 @@ impl Site {
 
 #[drill(quick)]
 fn the_server_decides_who_gets_what() -> Result<()> {
-    let mut site = Site::start("accounting = true\ntimeout = \"10s\"")?;
+    let mut site =
+        Site::start("accounting = true\ntimeout = \"10s\"\nchecks_certificate_name = true")?;
     site.trio.up(G)?;
     assert_eq!(site.trio.peer.virtual_addresses()?, ["10.99.0.77"]);
     let route = "route add 10.99.0.0/24 via 10.10.2.1";

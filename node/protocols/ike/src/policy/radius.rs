@@ -27,7 +27,7 @@ pub struct RadiusGroup {
     /// The EAP methods that are relayed, the preferred one first.
     pub methods: Vec<EapType>,
     /// The operator's statement that the servers tie the name of an EAP-TLS user to the
-    /// certificate. It only silences a warning.
+    /// certificate. No change may add EAP-TLS without it.
     pub checks_certificate_name: bool,
     /// The wait for an answer after each transmission.
     pub timeout: Duration,
@@ -95,6 +95,15 @@ pub struct DynamicAuthorization {
     pub clients: Vec<IpNet>,
     /// Whether a request without Event-Timestamp is ignored.
     pub require_timestamp: bool,
+}
+
+impl RadiusGroup {
+    /// Whether the holder of a certificate may be able to log in under any name. A relay cannot see
+    /// the certificate in EAP-TLS, and servers do not compare it with the EAP identity unless they
+    /// are told to.
+    pub fn relays_unproven_names(&self) -> bool {
+        self.methods.contains(&EapType::TLS) && !self.checks_certificate_name
+    }
 }
 
 impl Policy {

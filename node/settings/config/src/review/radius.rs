@@ -5,7 +5,7 @@ use super::Concern;
 use crate::Severity;
 use evergate_ike::{
     identity::IdPattern,
-    policy::{Connection, EapServer, EapType, Policy, RadiusGroup},
+    policy::{Connection, EapServer, Policy, RadiusGroup},
 };
 use std::net::IpAddr;
 
@@ -66,15 +66,14 @@ fn behind_tunnel(policy: &Policy, group: &RadiusGroup) -> Option<Concern> {
     Some(Concern::new(Severity::Warning, "RADIUS group", name, text))
 }
 
-/// A relay cannot see the certificate in EAP-TLS, and servers do not compare it with the EAP
-/// identity unless they are told to.
+/// No change adds this fault, but a stored policy may have it.
 fn unproven_names(policy: &Policy, connection: &Connection) -> Option<Concern> {
     let eap = connection.remote_eap()?;
     let EapServer::Radius(group) = &eap.server else {
         return None;
     };
     let group = policy.radius_group(group)?;
-    if group.checks_certificate_name || !group.methods.contains(&EapType::TLS) {
+    if !group.relays_unproven_names() {
         return None;
     }
     let mut pools = connection.pools.iter().filter_map(|name| policy.pool(name));
@@ -126,9 +125,10 @@ mod tests {
             ("", "disabled users"),
         ] {
             let text = format!("{people}{lines}\n{group}");
+            nothing(&text);
+            let text = format!("{text}methods = ['tls']\n");
             only(&text, "connection.a", part);
             nothing(&format!("{text}checks_certificate_name = true"));
-            nothing(&format!("{text}methods = ['mschapv2']"));
         }
     }
 

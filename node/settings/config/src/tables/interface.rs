@@ -128,7 +128,7 @@ pub(crate) fn is_exclusive_by_default(interface: &TunnelInterface) -> bool {
 impl Config {
     /// Leaves `exclusive` off where the `present` policy has it off, and this document does not
     /// name it: the interface may have a private line beside it.
-    pub fn keep_exclusive(&self, policy: &mut Policy, present: &Policy) {
+    pub(crate) fn keep_exclusive(&self, policy: &mut Policy, present: &Policy) {
         for interface in &mut policy.interfaces {
             let was_open = |old: &TunnelInterface| {
                 old.name == interface.name && !old.exclusive && is_exclusive_by_default(old)

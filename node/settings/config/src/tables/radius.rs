@@ -2,7 +2,8 @@
 
 use super::authentication::KnownCredentials;
 use crate::{
-    Severity,
+    Config, Severity,
+    ambiguity::{Ambiguity, AmbiguousSetting},
     exporter::Exporter,
     schema::{
         Defaults, Reader, Shape, Textual, Tracked, Value, durations, items, keywords, numbers,
@@ -63,14 +64,14 @@ table! {
         /// The [EAP methods that are relayed](radius.md#methods-and-names), the
         /// preferred one first: `mschapv2`, `tls`, `peap`, `ttls`, `fast`, `teap`, `pwd`, `sim`,
         /// `aka`, `aka-prime`.
-        #[default(Tracked::unset(vec![EapType::MSCHAPV2, EapType::TLS]))]
+        #[absent("`mschapv2`; with `checks_certificate_name` also `tls`")]
         #[range(items(1..=usize::MAX))]
-        methods: Tracked<Vec<EapType>>,
+        methods: Option<Spanned<Vec<EapType>>>,
         /// Your statement that the servers return the name which they have verified as User-Name.
         /// Every method but `mschapv2` and `tls` needs it.
         returns_inner_name: bool,
         /// Your statement that the servers compare the name of an EAP-TLS user with the
-        /// certificate. Without it, `evergate check` warns where names decide.
+        /// certificate. The method `tls` needs it.
         checks_certificate_name: bool,
         /// The servers' port for authentication.
         #[absent("1812; 2083 with `tls`")]
@@ -245,6 +246,31 @@ fn default_ports(has_tls: bool) -> [u16; 2] {
     }
 }
 
+/// The methods in which somebody is known to check the user's name.
+fn default_methods(checks_certificate_name: bool) -> Vec<EapType> {
+    match checks_certificate_name {
+        true => vec![EapType::MSCHAPV2, EapType::TLS],
+        false => vec![EapType::MSCHAPV2],
+    }
+}
+
+impl Config {
+    /// Goes on relaying EAP-TLS where the `present` policy does so by a former default, and this
+    /// document names no methods: people may have no other way to log in.
+    pub(crate) fn keep_relayed_methods(&self, policy: &mut Policy, present: &Policy) {
+        for group in &mut policy.radius {
+            let Some(old) = present.radius_group(&group.name) else {
+                continue;
+            };
+            let has_former_default =
+                old.relays_unproven_names() && old.methods == default_methods(true);
+            if has_former_default && self.unstated_methods.contains(&group.name) {
+                group.methods.clone_from(&old.methods);
+            }
+        }
+    }
+}
+
 /// Gives the only group to the connections that name none, so that they compare equal to those that
 /// name it.
 pub(crate) fn name_only_group(policy: &mut Policy) {
@@ -274,6 +300,7 @@ impl Validator<'_> {
     ) -> RadiusGroup {
         self.name(name, "RADIUS group");
         let dae = self.dynamic_authorization(name, &table);
+        let methods = self.relayed_methods(name.get_ref(), &table);
         let has_tls = table.tls.is_some();
         let [auth_port, acct_port] = default_ports(has_tls);
         let usual = RadiusServer {
@@ -304,7 +331,7 @@ impl Validator<'_> {
             returns_inner_name: table.returns_inner_name,
             conversation_timeout: table.conversation_timeout,
             accounting_on: table.accounting_on,
-            methods: self.relayed_methods(&table.methods, table.returns_inner_name),
+            methods,
             checks_certificate_name: table.checks_certificate_name,
             timeout: table.timeout,
             tries: table.tries,
@@ -318,14 +345,22 @@ impl Validator<'_> {
         }
     }
 
-    fn relayed_methods(
-        &mut self,
-        given: &Tracked<Vec<EapType>>,
-        returns_inner_name: bool,
-    ) -> Vec<EapType> {
+    fn relayed_methods(&mut self, group: &str, table: &RadiusTable) -> Vec<EapType> {
+        let Some(given) = &table.methods else {
+            self.unstated_methods.push(group.to_owned());
+            return default_methods(table.checks_certificate_name);
+        };
+        if given.get_ref().contains(&EapType::TLS) && !table.checks_certificate_name {
+            let found = Ambiguity {
+                name: group.to_owned(),
+                setting: AmbiguousSetting::CertificateName,
+                text: "with tls the holder of a certificate can claim anybody's name, expected checks_certificate_name = true once the servers compare the name with the certificate".to_owned(),
+            };
+            self.ambiguous(given.span(), found);
+        }
         let mut methods = Vec::new();
-        for method in &given.value {
-            if method.has_inner_name() && !returns_inner_name {
+        for method in given.get_ref() {
+            if method.has_inner_name() && !table.returns_inner_name {
                 let what = format!(
                     "with {} a user can claim anybody's name, expected returns_inner_name = true once the servers return the name that they have verified",
                     method.text()
@@ -466,7 +501,9 @@ impl Exporter<'_> {
             source_addrs,
             tls: tls.map(|tls| self.radius_tls(tls)),
             group_attributes,
-            methods: Tracked::set(methods),
+            methods: self
+                .unless(methods, &default_methods(checks_certificate_name))
+                .map(unplaced),
             returns_inner_name,
             checks_certificate_name,
             auth_port,
@@ -528,7 +565,8 @@ impl Exporter<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::parse;
+    use super::*;
+    use crate::{NamedFiles, parse, parse_sent};
     use std::path::Path;
 
     const SECRET: &str = "[radius.corp]\nsecret = 'sixteen bytes or more'\n";
@@ -550,6 +588,32 @@ mod tests {
             [1812, 1813, 3799]
         );
         assert!(config.warnings.is_empty() && !format!("{group:?}").contains("sixteen"));
+    }
+
+    #[test]
+    fn eap_tls_is_relayed_only_if_the_servers_check_the_name_or_it_was_relayed_before() {
+        let text = |lines: &str| format!("{SECRET}servers = ['::1']\n{lines}");
+        let methods = |lines: &str, present: &Policy| {
+            let files = NamedFiles::default();
+            let config = parse_sent(&text(lines).into(), Path::new(""), &files, present);
+            Some(config.ok()?.policy.radius[0].methods.clone())
+        };
+        let stored = |lines: &str| parse(&text(lines), Path::new(".")).unwrap().policy;
+        let (both, checks) = (
+            "methods = ['mschapv2', 'tls']",
+            "checks_certificate_name = true",
+        );
+        let passwords = Some(vec![EapType::MSCHAPV2]);
+        let with_tls = Some(vec![EapType::MSCHAPV2, EapType::TLS]);
+        for present in [Policy::default(), stored(""), stored(checks)] {
+            assert_eq!(methods("", &present), passwords);
+            assert_eq!(methods(checks, &present), with_tls);
+            assert_eq!(methods(both, &present), None);
+        }
+        let upgraded = stored(both);
+        assert_eq!(methods("", &upgraded), with_tls);
+        assert_eq!(methods(both, &upgraded), with_tls);
+        assert_eq!(methods("methods = ['mschapv2']", &upgraded), passwords);
     }
 
     #[test]

@@ -49,6 +49,7 @@ encrypted_dns = [{ name = "dns.test", addrs = ["10.9.0.53"], alpn = ["h2"], dohp
 servers = ["192.0.2.8", { address = "192.0.2.9", secret = "the hidden other" }]
 secret = "the hidden one"
 dae = true
+checks_certificate_name = true
 tls = { cacert = "ca.pem", cert = "gw.pem" }
 
 [connections.site]
