@@ -20,6 +20,10 @@ pub struct Portal {
     /// The time after that for which devices may still connect, so that the person can sign in.
     #[serde(default = "Portal::default_sign_in_grace")]
     pub sign_in_grace: Duration,
+    /// The time after a refusal by the provider for which devices may still connect; by default
+    /// [`Self::REFUSAL_GRACE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal_grace: Option<Duration>,
     /// The number of devices that one person may have.
     pub max_devices: u16,
     /// Whether a new device cannot log in before an administrator has approved it.
@@ -117,6 +121,10 @@ pub struct ConsoleGroups {
 impl Portal {
     /// The default of [`Self::sign_in_grace`].
     pub const SIGN_IN_GRACE: Duration = Duration::from_secs(30 * 86_400);
+
+    /// The default of [`Self::refusal_grace`]. A provider refuses an expired session as it does a
+    /// disabled person, so there must be time to sign in again.
+    pub const REFUSAL_GRACE: Duration = Duration::from_secs(12 * 3600);
 
     fn default_sign_in_grace() -> Duration {
         Self::SIGN_IN_GRACE

@@ -1,4 +1,4 @@
-//! The leader's task: checks each fresh sign-in once in its provider's interval.
+//! The leader's task: checks each sign-in that is in use once in its provider's interval.
 //!
 //! A provider may replace the refresh token at each use, and revoke the grant if the former one is
 //! used again. So only a leader with a majority asks, and a check that has begun is never
@@ -164,7 +164,23 @@ pub(crate) async fn commit(node: &MemberHandle, command: Command) -> Option<Outc
     None
 }
 
-/// A fresh sign-in with a refresh token.
+/// Whether the cluster's format has a change. It may not until an upgrade is finalised.
+fn can_record(node: &MemberHandle, change: &PeopleCommand) -> bool {
+    let command = Command::ChangePeople(String::new(), Box::new(change.clone()));
+    let format = node.replica.read(State::format_version);
+    format.check(&[command]).is_ok()
+}
+
+/// The change by which a provider ends the sign-in of this time.
+pub(crate) fn refusal(node: &MemberHandle, at: UnixMillis) -> PeopleCommand {
+    let change = PeopleCommand::EndByProvider(at);
+    match can_record(node, &change) {
+        true => change,
+        false => PeopleCommand::EndSignIn(Some(at)),
+    }
+}
+
+/// A sign-in with a refresh token, which is fresh, or whose person has a tunnel.
 #[derive(PartialEq)]
 struct Held {
     at: UnixMillis,
@@ -255,7 +271,10 @@ impl Checker<'_> {
     fn held(&self, user: &str) -> Option<Held> {
         let now = self.node.clock.now();
         self.node.replica.read(|state| {
-            state.fresh_until(user).filter(|until| *until > now)?;
+            // A person who is disabled after the lapse must lose the tunnels too.
+            if state.fresh_until(user)? <= now && state.tunnels_of_person(user).is_empty() {
+                return None;
+            }
             let account = state.account(user)?;
             let sign_in = account.sign_in.as_ref()?;
             let subject = account.subject()?;
@@ -295,7 +314,7 @@ impl Checker<'_> {
         match answer.verdict {
             // If the token was replaced meanwhile, a former leader has used it.
             Ok(Verdict::Ended(_)) if self.held(&user).as_ref() != Some(&held) => {}
-            Ok(Verdict::Ended(why)) => self.end(&user, held.at, &why).await,
+            Ok(Verdict::Ended(why)) => self.end(&user, refusal(self.node, held.at), &why).await,
             Ok(Verdict::NotAdmitted) => self.shut_out(&user, held.at).await,
             Ok(Verdict::Holds(groups)) => self.confirm(&user, held.at, answer.token, groups).await,
             Err(error) => {
@@ -314,10 +333,8 @@ impl Checker<'_> {
         .await
     }
 
-    async fn end(&self, user: &str, at: UnixMillis, why: &str) {
-        let outcome = self
-            .change_account(user, PeopleCommand::EndSignIn(Some(at)))
-            .await;
+    async fn end(&self, user: &str, change: PeopleCommand, why: &str) {
+        let outcome = self.change_account(user, change).await;
         if matches!(outcome, Some(Outcome::Applied)) {
             log!(
                 SignInEndedByProvider,
@@ -361,7 +378,8 @@ impl Checker<'_> {
         if let Some(Outcome::Refused(why)) = outcome {
             // Otherwise the person would keep groups that were taken away.
             let why = format!("the provider's answer cannot be recorded: {why}");
-            self.end(user, at, &why).await;
+            self.end(user, PeopleCommand::EndSignIn(Some(at)), &why)
+                .await;
         }
     }
 }

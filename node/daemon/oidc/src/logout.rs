@@ -1,14 +1,15 @@
 //! OpenID Connect Back-Channel Logout 1.0.
 
 use crate::{
-    OidcError, Providers, Times, claims::Claims, following::select_accounts, refused, require,
+    OidcError, Providers, Times,
+    claims::Claims,
+    following::{refusal, select_accounts},
+    refused, require,
 };
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::AccessPolicy;
-use evergate_state::{
-    Account, Command, ConsoleSessionCommand, PeopleCommand, ProviderGrant, Subject,
-};
+use evergate_state::{Account, Command, ConsoleSessionCommand, ProviderGrant, Subject};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde_json::Value;
 use std::time::Duration;
@@ -108,7 +109,7 @@ pub async fn end_sign_ins(node: &MemberHandle, logout: &Logout) -> Result<(), Oi
         Vec::from_iter(changes.map(Command::ChangeConsole))
     });
     for (user, at) in &people {
-        let change = Box::new(PeopleCommand::EndSignIn(Some(*at)));
+        let change = Box::new(refusal(node, *at));
         commands.push(Command::ChangePeople(user.clone(), change));
     }
     if commands.is_empty() {

@@ -240,6 +240,7 @@ fn a_sign_in_at_the_portal_gives_no_session_of_the_console() {
     let access = AccessPolicy {
         portal: Some(Portal {
             sign_in_grace: Duration::ZERO,
+            refusal_grace: None,
             url: "https://portal.example".into(),
             title: String::new(),
             connection: String::new(),
@@ -399,6 +400,7 @@ fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
         gateway_address: None,
         sign_in_lifetime: provider.check_interval,
         sign_in_grace: provider.check_interval,
+        refusal_grace: None,
         max_devices: 1,
         approve_devices: false,
         profile: Default::default(),

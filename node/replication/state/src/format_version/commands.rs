@@ -144,6 +144,7 @@ fn of_people(change: &PeopleCommand) -> FormatVersion {
         | PeopleCommand::RemoveDevice { .. }
         | PeopleCommand::ApproveDevice { .. }
         | PeopleCommand::CountWrongCode => FormatVersion::SECOND,
+        PeopleCommand::EndByProvider { .. } => FormatVersion::THIRD,
     }
 }
 

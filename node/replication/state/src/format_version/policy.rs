@@ -193,7 +193,7 @@ structs! {
     Portal {
         url title connection gateway_address sign_in_lifetime sign_in_grace max_devices
         approve_devices profile = ""
-    };
+    } since THIRD { refusal_grace };
     ProfileSettings { connect trusted_ssids trusted_domains };
     OidcProvider[name] {
         issuer client_id client_secret authorities scopes name_claim groups_claim max_age

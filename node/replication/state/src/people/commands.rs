@@ -95,6 +95,9 @@ pub enum PeopleCommand {
     CountWrongCode,
     /// Lets the device with this login name log in.
     ApproveDevice(String),
+    /// Ends the sign-in of this time, because the provider has refused or ended it. The person is
+    /// [shut out](State::is_shut_out) after a short grace.
+    EndByProvider(UnixMillis),
 }
 
 /// The reason why a change of an account is refused. The text is meant for the person.
@@ -152,7 +155,7 @@ impl State {
                 let at = now.max(UnixMillis(at.map_or(0, |at| at.0.saturating_add(1))));
                 let date = self.calendar_time(at);
                 account.sign_in = Some(SignIn { at, date, grant });
-                account.admitted_at = Some(date);
+                (account.admitted_at, account.refused_at) = (Some(date), None);
                 self.expect_expiry(account.shut_out_at(&self.policy().access));
                 // A session that has lapsed with the former sign-in must not return with this one.
                 let was_fresh = self.is_signed_in(user, now);
@@ -168,6 +171,10 @@ impl State {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
                 account.end_sign_in();
                 self.body.people.changes += 1;
+            }
+            PeopleCommand::EndByProvider(meant) => {
+                require(Some(*meant) == at, SignInRefusal::Spent)?;
+                self.note_refusal(&mut account);
             }
             PeopleCommand::ShutOut(meant) => {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
@@ -227,6 +234,15 @@ impl State {
         let before = self.body.people.accounts.insert(user.to_owned(), account);
         self.body.people.changes += u64::from(before.is_none());
         Ok(Outcome::Applied)
+    }
+
+    fn note_refusal(&mut self, account: &mut Account) {
+        account.end_sign_in();
+        account.refused_at = Some(self.calendar_time(self.clock()));
+        self.expect_expiry(account.shut_out_at(&self.policy().access));
+        self.body.people.changes += 1;
+        // Without any grace, the person's tunnels end now.
+        self.body.user_changes += 1;
     }
 
     /// Uses up a proof, and returns what a provider has given with it.

@@ -146,6 +146,9 @@ pub struct Account {
     /// The calendar time of the latest sign-in, ended or not. `None` if the provider has said since
     /// that the person is not admitted, or if the accounts were reset.
     pub admitted_at: Option<UnixMillis>,
+    /// The calendar time at which the provider has ended the latest sign-in, if it has.
+    #[serde(default)]
+    pub refused_at: Option<UnixMillis>,
     /// The sessions, oldest first. Expired ones stay until the next one is added.
     pub sessions: Vec<PortalSession>,
     /// The person's latest link for a device.
@@ -258,13 +261,16 @@ impl Account {
 
     /// The calendar time from which the person is [shut out](State::is_shut_out) under a policy;
     /// `None` for a user who has never signed in.
-    fn shut_out_at(&self, access: &AccessPolicy) -> Option<UnixMillis> {
+    pub(crate) fn shut_out_at(&self, access: &AccessPolicy) -> Option<UnixMillis> {
         self.credential.as_ref()?;
         let portal = access.portal.as_ref();
         let time = portal.map_or(Portal::SIGN_IN_GRACE, |p| {
             p.sign_in_lifetime + p.sign_in_grace
         });
-        Some(self.admitted_at.map_or(UnixMillis(0), |at| at + time))
+        let lapsed = self.admitted_at.map_or(UnixMillis(0), |at| at + time);
+        let grace = portal.and_then(|p| p.refusal_grace);
+        let grace = grace.unwrap_or(Portal::REFUSAL_GRACE);
+        Some(self.refused_at.map_or(lapsed, |at| lapsed.min(at + grace)))
     }
 
     /// Whether a policy has the portal, and the person's provider if there is one.
@@ -323,7 +329,8 @@ impl State {
     }
 
     /// Whether a person may have no tunnel before the next sign-in, at `now` on the cluster's
-    /// clock: the provider no longer admits the person, or the last sign-in is too long ago.
+    /// clock: the provider no longer admits the person, or the last sign-in or its refusal is too
+    /// long ago.
     pub fn is_shut_out(&self, user: &str, now: UnixMillis) -> bool {
         self.shut_out_at(user)
             .is_some_and(|at| at <= self.calendar_time(now))

@@ -156,6 +156,7 @@ fn invited() -> State {
         gateway_address: None,
         sign_in_lifetime: Duration::from_millis(FRESH),
         sign_in_grace: Duration::from_millis(GRACE),
+        refusal_grace: None,
         max_devices: 2,
         approve_devices: false,
         profile: ProfileSettings::default(),
@@ -434,6 +435,32 @@ fn a_person_is_shut_out_some_time_after_the_last_sign_in_and_until_the_next() {
     assert!(state.is_barred("alice") && state.users_version() != version);
     alice(state, end, code(1)).unwrap();
     assert!(!state.is_barred("alice") && restriction(state, end).is_none());
+}
+
+#[test]
+fn a_refusal_by_the_provider_shuts_a_person_out_within_a_day_and_until_the_next_sign_in() {
+    const END: u64 = 1000 + 12 * 3_600_000;
+    let state = &mut signed_in();
+    apply(state, Command::RaiseFormatVersion(FormatVersion::THIRD));
+    let at = state.account("alice").unwrap().sign_in.as_ref().unwrap().at;
+    let of_another = PeopleCommand::EndByProvider(UnixMillis(at.0 + 1));
+    assert_eq!(alice(state, 1000, of_another), Err(Spent));
+    alice(state, 1000, PeopleCommand::EndByProvider(at)).unwrap();
+    assert_eq!(state.next_expiry(), Some(UnixMillis(END)));
+    assert_eq!(restriction(state, END - 1), Some(Restriction::SignInLapsed));
+    let later = super::restored(state);
+    assert_eq!(restriction(&later, END), Some(Restriction::ShutOut));
+
+    let mut lenient = state.policy().access.clone();
+    lenient.portal.as_mut().unwrap().refusal_grace = Some(Duration::from_millis(2 * GRACE));
+    let shut_out_at = state.account("alice").unwrap().shut_out_at(&lenient);
+    assert_eq!(shut_out_at, Some(UnixMillis(FRESH + GRACE)));
+
+    let version = state.users_version();
+    apply_at(state, END, Command::SetAlerts(Vec::new()));
+    assert!(state.is_barred("alice") && state.users_version() != version);
+    alice(state, END, code(1)).unwrap();
+    assert!(!state.is_barred("alice") && restriction(state, END).is_none());
 }
 
 #[test]

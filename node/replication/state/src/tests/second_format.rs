@@ -95,6 +95,7 @@ fn policy(names: &[&str]) -> Arc<Policy> {
         gateway_address: None,
         sign_in_lifetime: HOUR,
         sign_in_grace: HOUR,
+        refusal_grace: None,
         max_devices: 5,
         approve_devices: true,
         profile: ProfileSettings::default(),

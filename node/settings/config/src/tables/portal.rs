@@ -46,6 +46,11 @@ table! {
         #[default(Portal::SIGN_IN_GRACE)]
         #[range(durations(Duration::ZERO..=Duration::from_secs(366 * 86_400)))]
         sign_in_grace: Duration,
+        /// The same time after the provider has refused a person's token or sent a logout, unless
+        /// `sign_in_grace` ends sooner.
+        #[absent("12h")]
+        #[range(durations(Duration::ZERO..=Duration::from_secs(366 * 86_400)))]
+        refusal_grace: Option<Duration>,
         /// The number of devices that one person may have.
         #[default(5)]
         #[range(numbers(1..=100))]
@@ -120,6 +125,7 @@ impl Validator<'_> {
             gateway_address: table.gateway_address.map(String::from),
             sign_in_lifetime: table.sign_in_lifetime.value,
             sign_in_grace: table.sign_in_grace,
+            refusal_grace: table.refusal_grace,
             max_devices: table.max_devices,
             approve_devices: table.approve_devices,
             profile: ProfileSettings {
@@ -179,6 +185,7 @@ impl Exporter<'_> {
             gateway_address,
             sign_in_lifetime,
             sign_in_grace,
+            refusal_grace,
             max_devices,
             approve_devices,
             profile:
@@ -195,6 +202,7 @@ impl Exporter<'_> {
             gateway_address: gateway_address.map(Host),
             sign_in_lifetime: Tracked::set(sign_in_lifetime),
             sign_in_grace,
+            refusal_grace,
             max_devices,
             approve_devices,
             connect,
