@@ -311,6 +311,7 @@ impl Checker<'_> {
         let answer = question
             .ask(self.providers, &known, &held.token, calendar)
             .await;
+        let is_news = answer.has_groups_from_userinfo && !held.has_groups_from_userinfo;
         match answer.verdict {
             // If the token was replaced meanwhile, a former leader has used it.
             Ok(Verdict::Ended(_)) if self.held(&user).as_ref() != Some(&held) => {}
@@ -321,6 +322,10 @@ impl Checker<'_> {
                 self.confirm(&user, held.at, answer.token, None).await;
                 return Err(error);
             }
+        }
+        let note = PeopleCommand::NoteGroupsFromUserinfo(held.at);
+        if is_news && can_record(self.node, &note) {
+            self.change_account(&user, note).await;
         }
         Ok(true)
     }

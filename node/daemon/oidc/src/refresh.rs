@@ -27,6 +27,8 @@ pub(crate) struct Refreshed {
     /// A new refresh token. It must be kept even without a verdict: the former one may be spent.
     pub(crate) token: Option<Secret>,
     pub(crate) verdict: Result<Verdict, OidcError>,
+    /// Whether UserInfo has named the groups, and there was no ID token.
+    pub(crate) has_groups_from_userinfo: bool,
     answers: Vec<Answer>,
 }
 
@@ -79,11 +81,18 @@ impl Question<'_> {
         let text = String::from_utf8_lossy(token.expose());
         let grant = [("grant_type", "refresh_token"), ("refresh_token", &*text)];
         let mut answers = Vec::new();
+        let mut has_groups_from_userinfo = false;
         let (token, verdict) = match known.tokens(self.provider, &grant).await {
             Ok(tokens) => {
-                let verdict = self
-                    .read(providers, known, &tokens, calendar, &mut answers)
-                    .await;
+                let read = self.read(providers, known, &tokens, calendar, &mut answers);
+                let verdict = read.await.and_then(|(claims, more)| match more {
+                    Ok(more) => {
+                        has_groups_from_userinfo = tokens.id.is_none()
+                            && more.as_ref().is_some_and(|m| m.has_groups(self.provider));
+                        self.judge(claims, more)
+                    }
+                    Err(error) => self.judge_by_token(claims, error),
+                });
                 (tokens.refresh.filter(|new| new != token), verdict)
             }
             Err(TokenFailure::GrantEnded(error)) => (
@@ -95,10 +104,12 @@ impl Question<'_> {
         Refreshed {
             token,
             verdict,
+            has_groups_from_userinfo,
             answers,
         }
     }
 
+    /// The claims of the ID token, which are empty if there was none, and the answer of UserInfo.
     async fn read(
         &self,
         providers: &Providers,
@@ -106,7 +117,7 @@ impl Question<'_> {
         tokens: &Tokens,
         calendar: UnixMillis,
         answers: &mut Vec<Answer>,
-    ) -> Result<Verdict, OidcError> {
+    ) -> Result<(Claims, Result<Option<Claims>, OidcError>), OidcError> {
         let mut claims = Claims::default();
         if let Some(token) = &tokens.id {
             claims = providers.signed_claims(self.provider, token).await?;
@@ -115,10 +126,7 @@ impl Question<'_> {
         }
         let more = known.userinfo(self.provider, &claims, tokens).await;
         answers.push(Answer::of_userinfo("UserInfo of the refresh", &more));
-        match more {
-            Ok(more) => self.judge(claims, more),
-            Err(error) => self.judge_by_token(claims, error),
-        }
+        Ok((claims, more))
     }
 
     /// Decides by the ID token alone after this failure of UserInfo, if the token is where the
@@ -152,6 +160,11 @@ impl Question<'_> {
         if is_other(&claims) || more.as_ref().is_some_and(is_other) {
             return Ok(Verdict::Ended("the provider names another subject".into()));
         }
+        // Many providers leave an empty list out, but only where they would name the groups.
+        let would_name_groups = match self.has_groups_from_userinfo {
+            true => more.is_some(),
+            false => claims.text("sub").is_some(),
+        };
         if let Some(more) = more {
             if more.text("sub").is_none() {
                 return Err(refused("the provider's claims name no subject"));
@@ -167,9 +180,11 @@ impl Question<'_> {
                 Undecided::TooManyGroups
             )));
         }
+        let knows_groups = would_name_groups || claims.has_groups(provider);
         Ok(match claims.admission(provider) {
             _ if !claims.describes_person(provider) => Verdict::Holds(None),
-            Ok(true) => Verdict::Holds(Some(claims.groups(provider, access))),
+            Ok(true) => Verdict::Holds(knows_groups.then(|| claims.groups(provider, access))),
+            _ if !knows_groups && !provider.admission.groups.is_empty() => Verdict::Holds(None),
             Ok(false) => Verdict::NotAdmitted,
             Err(why) => Verdict::Ended(format!("the provider {why}")),
         })

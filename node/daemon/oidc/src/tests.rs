@@ -327,7 +327,7 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
         access: &access,
         provider: &provider,
         subject: "ann",
-        has_groups_from_userinfo: false,
+        has_groups_from_userinfo: true,
     };
     let judge = |userinfo: Value| {
         let more = Claims(changed(json!({"sub": "ann"}), &userinfo));
@@ -343,6 +343,46 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
     assert_eq!(omitted, Verdict::Holds(Some(Vec::new())));
     assert!(matches!(judge(json!({"email": "a@b"})), Verdict::Ended(_)));
     assert!(matches!(judge(json!({"sub": "bob"})), Verdict::Ended(_)));
+}
+
+#[test]
+fn a_source_that_never_named_groups_does_not_take_them_away() {
+    let access = AccessPolicy::default();
+    let judge = |provider: &OidcProvider, has_groups_from_userinfo, token, userinfo: Option<_>| {
+        let question = Question {
+            access: &access,
+            provider,
+            subject: "ann",
+            has_groups_from_userinfo,
+        };
+        question.judge(Claims(token), userinfo.map(Claims)).unwrap()
+    };
+    let person = |email: &str| json!({"sub": "ann", "email": email, "email_verified": true});
+    let mut provider = provider();
+    for (email, without_groups) in [
+        ("ann@example.org", Verdict::Holds(Some(Vec::new()))),
+        ("ann@elsewhere.test", Verdict::NotAdmitted),
+    ] {
+        let ann = || person(email);
+        // The groups were in the ID token.
+        let by_userinfo = |token| judge(&provider, false, token, Some(ann()));
+        assert_eq!(by_userinfo(Value::Null), Verdict::Holds(None));
+        assert_eq!(by_userinfo(json!({"sub": "ann"})), without_groups);
+        assert_eq!(judge(&provider, false, ann(), None), without_groups);
+        // They were in UserInfo.
+        assert_eq!(judge(&provider, true, ann(), None), Verdict::Holds(None));
+        assert_eq!(
+            judge(&provider, true, Value::Null, Some(ann())),
+            without_groups
+        );
+    }
+    // Where no group admits anybody, the address still decides.
+    provider.admission.groups.clear();
+    let moved = Some(person("ann@elsewhere.test"));
+    assert_eq!(
+        judge(&provider, false, Value::Null, moved),
+        Verdict::NotAdmitted
+    );
 }
 
 #[test]

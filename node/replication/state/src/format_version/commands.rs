@@ -144,7 +144,9 @@ fn of_people(change: &PeopleCommand) -> FormatVersion {
         | PeopleCommand::RemoveDevice { .. }
         | PeopleCommand::ApproveDevice { .. }
         | PeopleCommand::CountWrongCode => FormatVersion::SECOND,
-        PeopleCommand::EndByProvider { .. } => FormatVersion::THIRD,
+        PeopleCommand::EndByProvider { .. } | PeopleCommand::NoteGroupsFromUserinfo { .. } => {
+            FormatVersion::THIRD
+        }
     }
 }
 

@@ -98,6 +98,8 @@ pub enum PeopleCommand {
     /// Ends the sign-in of this time, because the provider has refused or ended it. The person is
     /// [shut out](State::is_shut_out) after a short grace.
     EndByProvider(UnixMillis),
+    /// Sets [`ProviderGrant::has_groups_from_userinfo`] for the sign-in of this time.
+    NoteGroupsFromUserinfo(UnixMillis),
 }
 
 /// The reason why a change of an account is refused. The text is meant for the person.
@@ -131,6 +133,22 @@ fn require(condition: bool, otherwise: SignInRefusal) -> Result<(), SignInRefusa
     condition.ok_or(otherwise)
 }
 
+impl Account {
+    fn add_session(&mut self, session: &PortalSession) {
+        if self.sessions.len() >= MAX_PORTAL_SESSIONS {
+            self.sessions.remove(0);
+        }
+        self.sessions.push(session.clone());
+    }
+
+    /// The grant of the sign-in of this time.
+    fn grant_of(&mut self, at: UnixMillis) -> Result<&mut ProviderGrant, SignInRefusal> {
+        let sign_in = self.sign_in.as_mut().filter(|known| known.at == at);
+        let grant = sign_in.and_then(|sign_in| sign_in.grant.as_mut());
+        grant.ok_or(SignInRefusal::Spent)
+    }
+}
+
 impl State {
     /// Changes a copy of the account, so that a refusal leaves nothing half made.
     pub(crate) fn change_people(
@@ -153,17 +171,11 @@ impl State {
             PeopleCommand::SignIn(proving, session) => {
                 let grant = self.accept_proof(user, &mut account, proving)?;
                 let at = now.max(UnixMillis(at.map_or(0, |at| at.0.saturating_add(1))));
-                let date = self.calendar_time(at);
-                account.sign_in = Some(SignIn { at, date, grant });
-                (account.admitted_at, account.refused_at) = (Some(date), None);
-                self.expect_expiry(account.shut_out_at(&self.policy().access));
+                self.note_sign_in(&mut account, at, grant);
                 // A session that has lapsed with the former sign-in must not return with this one.
                 let was_fresh = self.is_signed_in(user, now);
                 account.sessions.retain(|s| was_fresh && s.until > now);
-                if account.sessions.len() >= MAX_PORTAL_SESSIONS {
-                    account.sessions.remove(0);
-                }
-                account.sessions.push(session.clone());
+                account.add_session(session);
                 self.body.people.changes += 1;
             }
             PeopleCommand::SignOut(digest) => account.sessions.retain(|s| s.digest != *digest),
@@ -189,13 +201,14 @@ impl State {
                 refresh_token,
                 groups,
             } => {
-                let sign_in = account.sign_in.as_mut().filter(|known| known.at == *at);
-                let grant = sign_in.and_then(|sign_in| sign_in.grant.as_mut());
-                let grant = grant.ok_or(SignInRefusal::Spent)?;
+                let grant = account.grant_of(*at)?;
                 grant.refresh_token = refresh_token.clone().or(grant.refresh_token.take());
                 if let Some(groups) = groups {
                     self.set_groups(user, groups)?;
                 }
+            }
+            PeopleCommand::NoteGroupsFromUserinfo(at) => {
+                account.grant_of(*at)?.has_groups_from_userinfo = true;
             }
             PeopleCommand::Link(session, link) => {
                 require(account.has_session(session, now), SignInRefusal::Spent)?;
@@ -234,6 +247,18 @@ impl State {
         let before = self.body.people.accounts.insert(user.to_owned(), account);
         self.body.people.changes += u64::from(before.is_none());
         Ok(Outcome::Applied)
+    }
+
+    fn note_sign_in(
+        &mut self,
+        account: &mut Account,
+        at: UnixMillis,
+        grant: Option<ProviderGrant>,
+    ) {
+        let date = self.calendar_time(at);
+        account.sign_in = Some(SignIn { at, date, grant });
+        (account.admitted_at, account.refused_at) = (Some(date), None);
+        self.expect_expiry(account.shut_out_at(&self.policy().access));
     }
 
     fn note_refusal(&mut self, account: &mut Account) {

@@ -90,7 +90,8 @@ pub struct ProviderGrant {
     pub session: Option<String>,
     /// The claim `iat` of the first ID token, in seconds on the provider's clock.
     pub issued_at: u64,
-    /// Whether only UserInfo has named the groups. Otherwise an ID token without groups means none.
+    /// Whether only UserInfo has named the groups, at the sign-in or at a refresh. Its answer
+    /// without groups then means none. Otherwise only an ID token without groups does.
     #[serde(default)]
     pub has_groups_from_userinfo: bool,
 }

@@ -396,6 +396,18 @@ fn the_subject_is_the_identity() {
 }
 
 #[test]
+fn the_source_of_the_groups_is_noted_for_one_sign_in() {
+    let state = &mut invited();
+    change(state, 0, "bob", by_provider("b", 1)).unwrap();
+    let sign_in = |state: &State| state.account("bob").unwrap().sign_in.clone().unwrap();
+    let note = PeopleCommand::NoteGroupsFromUserinfo(sign_in(state).at);
+    change(state, 0, "bob", note.clone()).unwrap();
+    assert!(sign_in(state).grant.unwrap().has_groups_from_userinfo);
+    change(state, 0, "bob", by_provider("b", 2)).unwrap();
+    assert_eq!(change(state, 0, "bob", note), Err(Spent));
+}
+
+#[test]
 fn a_removed_person_does_not_return_under_another_name() {
     let state = &mut invited();
     change(state, 0, "bob", by_provider("b", 1)).unwrap();
