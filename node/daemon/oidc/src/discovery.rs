@@ -1,6 +1,11 @@
 //! The metadata and the keys of each provider (OpenID Connect Discovery 1.0), and their cache.
 
-use crate::{OidcError, claims::Claims, quoted, requests, token::Keys};
+use crate::{
+    OidcError,
+    claims::Claims,
+    quoted, requests,
+    token::{Keys, may_have_newer_key},
+};
 use anyhow::{Context, ensure};
 use evergate_handle::https::{HttpsClient, host_and_port};
 use evergate_ike::policy::AccessPolicy;
@@ -28,7 +33,7 @@ evergate_catalog::limits! {
     const METADATA_LIFETIME: Duration = Duration::from_secs(900);
 
     /// Shortest time between two fetches of an OpenID provider's keys. Anybody can send a token
-    /// that names an unknown key.
+    /// that no known key has signed.
     const REFETCH_PAUSE: Duration = Duration::from_secs(2);
 
     /// Sign-ins that one member finishes at one OpenID provider at a time. Anybody can send a code.
@@ -149,11 +154,14 @@ impl Providers {
         provider: &OidcProvider,
         token: &str,
     ) -> Result<Claims, OidcError> {
-        let mut known = self.discover(provider).await?;
-        if known.keys.may_lack_key_of(token) {
-            known = self.entry(provider).fetch(provider).await?;
+        let known = self.discover(provider).await?;
+        match known.keys.verify(token) {
+            Err(_) if may_have_newer_key(token) => {
+                let fetched = self.entry(provider).fetch(provider).await?;
+                fetched.keys.verify(token)
+            }
+            verified => verified,
         }
-        known.keys.verify(token)
     }
 
     /// Waits for the permission to exchange a code.

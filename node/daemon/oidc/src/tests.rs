@@ -7,7 +7,7 @@ use crate::{
     refresh::{Question, Verdict},
     requests::{TokenFailure, token_request, token_response},
     sign_in::{authorization_url, code_in},
-    token::{Keys, LOGOUT_EVENT},
+    token::{Keys, LOGOUT_EVENT, may_have_newer_key},
     transaction::Transaction,
 };
 use aws_lc_rs::{
@@ -121,17 +121,17 @@ fn only_a_public_key_of_the_provider_makes_a_token() {
     let tag = base64(hmac::sign(&public, symmetric.as_bytes()).as_ref());
     let refusal = accept_id_token(&format!("{symmetric}.{tag}")).unwrap_err();
     assert!(refusal.to_string().contains("must choose RS256"));
-    for forged in [
-        signed(2, "k", &id_claims()),
-        format!("{other}.{signature}"),
-        format!("{symmetric}.{tag}"),
-        format!("{}.", unsigned("none", "k", &id_claims())),
-        "..".to_owned(),
+    for (forged, fetches_keys) in [
+        (signed(2, "k", &id_claims()), true),
+        (signed(3, "new", &id_claims()), true),
+        (format!("{other}.{signature}"), true),
+        (format!("{symmetric}.{tag}"), false),
+        (format!("{}.", unsigned("none", "k", &id_claims())), false),
+        ("..".to_owned(), false),
     ] {
         assert!(accept_id_token(&forged).is_err(), "{forged}");
-        assert!(!keys().may_lack_key_of(&forged), "{forged}");
+        assert_eq!(may_have_newer_key(&forged), fetches_keys, "{forged}");
     }
-    assert!(keys().may_lack_key_of(&signed(3, "new", &id_claims())));
 }
 
 #[test]

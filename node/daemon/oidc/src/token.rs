@@ -71,6 +71,19 @@ impl Key {
     }
 }
 
+/// Whether a token that no known key has signed may be signed with a newer one (OpenID Connect Core
+/// 1.0 §10.1.1). Its key ID says nothing: some providers give a new key the ID of the former.
+pub(crate) fn may_have_newer_key(token: &str) -> bool {
+    decode_header(token).is_ok_and(|header| !is_symmetric(header.alg))
+}
+
+fn is_symmetric(algorithm: Algorithm) -> bool {
+    matches!(
+        algorithm,
+        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512
+    )
+}
+
 /// A provider's keys. Keys that a token brings along or points to are never used.
 pub struct Keys(Vec<Key>);
 
@@ -81,14 +94,6 @@ impl Keys {
         Self(all.filter_map(Key::of).take(MAX_PROVIDER_KEYS).collect())
     }
 
-    /// Whether a token may be signed with a newer key (OpenID Connect Core 1.0 §10.1.1).
-    pub(crate) fn may_lack_key_of(&self, token: &str) -> bool {
-        decode_header(token).is_ok_and(|header| match header.kid {
-            Some(_) => !self.0.iter().any(|key| key.id == header.kid),
-            None => self.verify(token).is_err(),
-        })
-    }
-
     /// The claims of a token that one of the keys has signed.
     ///
     /// # Errors
@@ -96,7 +101,7 @@ impl Keys {
     pub fn verify(&self, token: &str) -> Result<Claims, OidcError> {
         let unsupported = "the token is not signed by RSA, ECDSA or EdDSA, or is malformed";
         let header = decode_header(token).map_err(|_| refused(unsupported))?;
-        if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = header.alg {
+        if is_symmetric(header.alg) {
             return Err(refused(format!(
                 "the token is signed with the client's secret ({:?}): at the provider, an operator \
                  must choose RS256 as the client's ID token signature algorithm \
