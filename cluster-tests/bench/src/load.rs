@@ -619,6 +619,7 @@ impl<'s> Load<'s> {
                 Ok(Some(Input::Signed(Some(signed?))))
             }
             // These clients have one address family and no resolver.
+            Question::Recognize { .. } => Ok(Some(Input::Recognized(None))),
             Question::Locate { .. } => Ok(Some(Input::Located(Vec::new()))),
             Question::Replacement(_) => Ok(Some(Input::Replacement(None))),
             // Only responders have pools, and these clients never reauthenticate.

@@ -452,6 +452,7 @@ fn answer(question: &Question, policy: &Policy, now: UnixMillis) -> Input<'stati
         Question::Exists(other) => Input::Exists(*other, false),
         Question::Replacement(_) => Input::Replacement(None),
         Question::Place(_) => Input::Placed(None),
+        Question::Recognize { connections, .. } => Input::Recognized(connections.last().cloned()),
         Question::Locate { .. } => Input::Located(Vec::new()),
         Question::KeyExchange { .. } => Input::Exchanged(None),
         Question::Addresses { v4, v6, .. } => {

@@ -629,6 +629,22 @@ impl Connection {
             || self.remote_addrs.iter().any(|net| net.contains(&remote))
     }
 
+    /// Whether this connection may have to leave a peer at this address to a later one that takes
+    /// the peer too. It does if its host names have other addresses, and the later one has this.
+    pub fn may_yield_to(&self, later: &Self, remote: IpAddr) -> bool {
+        self.depends_on_names(remote) && (later.depends_on_names(remote) || later.lists(remote))
+    }
+
+    /// Whether only its host names can say that the connection is meant for a peer at this address.
+    pub(crate) fn depends_on_names(&self, remote: IpAddr) -> bool {
+        !self.remote_names.is_empty() && !self.remote_addrs.iter().any(|net| net.contains(&remote))
+    }
+
+    /// Whether this is one of the peer's single addresses.
+    pub fn lists(&self, remote: IpAddr) -> bool {
+        self.remote_hosts().any(|host| host == remote)
+    }
+
     /// Whether each host in a child's `remote_ts` is a separate peer, to which we initiate when
     /// there is traffic for it. This is the meaning of a trap in a connection that names no peer.
     pub fn is_mesh(&self, child: &ChildConfig) -> bool {

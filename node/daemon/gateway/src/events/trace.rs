@@ -217,6 +217,7 @@ fn phase_of(question: &Question) -> &'static str {
         Question::Exists(_)
         | Question::Replacement(_)
         | Question::Place(_)
+        | Question::Recognize { .. }
         | Question::Locate { .. } => "look_up",
     }
 }

@@ -7,6 +7,7 @@ mod hearing;
 pub mod local;
 pub mod mailbox;
 pub(crate) mod outer;
+pub(crate) mod peer_names;
 pub(crate) mod unknown_spi;
 
 use crate::{
@@ -28,6 +29,7 @@ use crate::{
         authenticator::Authenticator,
         local::LocalContext,
         mailbox::{Mailboxes, WorkerMessage},
+        peer_names::PeerNames,
         unknown_spi::UnknownSpiQueue,
     },
     takeover::{RecentEdge, replay_state::ReplayState},
@@ -171,6 +173,8 @@ pub struct GatewayService {
     pub(crate) inits: Arc<InitTable>,
     /// Packets with unknown SPIs that have not been answered yet.
     unknown_spis: UnknownSpiQueue,
+    /// The addresses that the host names of peers had last.
+    peer_names: PeerNames,
     /// The Child SAs that are wanted and not up.
     pub initiator: InitiatorState,
     /// The state of replay protection across takeovers.
@@ -210,6 +214,7 @@ impl GatewayService {
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),
             unknown_spis: UnknownSpiQueue::default(),
+            peer_names: PeerNames::default(),
             initiator: InitiatorState::default(),
             replay: ReplayState::new(activity),
             meter: Meter::default(),

@@ -98,24 +98,29 @@ pub(crate) fn has_several(connection: Option<&Connection>) -> bool {
 /// A peer's host name could not be resolved.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot look up {name:?}: {cause}")]
-struct NameLookupError {
+pub(super) struct NameLookupError {
     name: String,
     cause: io::Error,
 }
 
 /// Resolves a name.
-async fn resolve(
+pub(super) async fn resolve(
     service: &GatewayService,
     connection: &str,
     name: &str,
 ) -> Result<Vec<IpAddr>, NameLookupError> {
     let resolving = service.resolve(name.to_owned());
-    // The lookup holds its permit until it finishes, even after the caller has timed out.
-    let looking = Task::contained("peer-lookup").spawn(async move {
-        let _place = RESOLVING.acquire().await;
-        let found = resolving.await;
-        found.map(|all| all.into_iter().take(MAX_RESOLVED).collect())
-    });
+    let looking = async move {
+        // A lookup that has not begun ends with the caller's wait, so that no backlog grows. One
+        // that has begun holds its permit until it finishes.
+        let place = RESOLVING.acquire().await;
+        let lookup = Task::contained("peer-lookup").spawn(async move {
+            let found = resolving.await;
+            drop(place);
+            found.map(|all| all.into_iter().take(MAX_RESOLVED).collect())
+        });
+        lookup.await
+    };
     let cause = match timeout(RESOLVE, looking).await {
         Ok(Ok(Ok(addresses))) => return Ok(addresses),
         Ok(Ok(Err(e))) => e,

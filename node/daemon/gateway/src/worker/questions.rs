@@ -5,7 +5,7 @@ use crate::{
     admission::counters::IkeDrop,
     dhcp,
     redirect::destinations::RedirectCandidate,
-    service::{GatewayService, outer},
+    service::{GatewayService, outer, peer_names},
     worker::logins,
 };
 use evergate_ike::{
@@ -64,6 +64,13 @@ impl Worker {
             } => {
                 let pairs = outer::locate(service, connection, gateway);
                 pairs.map(QueuedInput::Located).boxed()
+            }
+            Question::Recognize {
+                remote,
+                connections,
+            } => {
+                let own = peer_names::recognize(service, remote, connections);
+                own.map(QueuedInput::Recognized).boxed()
             }
             Question::KeyExchange { group, theirs } => self.exchange(group, theirs).boxed(),
             Question::Verify(question) => {

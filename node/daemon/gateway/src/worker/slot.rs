@@ -55,6 +55,7 @@ pub(super) enum QueuedInput {
     Replacement(Option<Arc<Record>>),
     Placed(Option<GatewayIdentity>),
     Located(Vec<(IpAddr, IpAddr)>),
+    Recognized(Option<String>),
     Exchanged(Option<Result<(Vec<u8>, Secret), BadPublicValue>>),
     Command(sa::SaCommand),
     Roam(PathCandidates),
@@ -84,6 +85,7 @@ impl QueuedInput {
             | Self::Replacement(_)
             | Self::Placed(_)
             | Self::Located(_)
+            | Self::Recognized(_)
             | Self::Exchanged(_)
             | Self::TicketSpent
             | Self::NotUnique(_) => true,
@@ -111,6 +113,7 @@ impl QueuedInput {
             Self::Replacement(record) => Input::Replacement(record.clone()),
             Self::Placed(to) => Input::Placed(to.clone()),
             Self::Located(pairs) => Input::Located(pairs.clone()),
+            Self::Recognized(own) => Input::Recognized(own.clone()),
             Self::Exchanged(answer) => Input::Exchanged(answer.clone()),
             Self::Command(command) => Input::Command(command.clone()),
             Self::Roam(ways) => Input::Roam(ways.clone()),

@@ -26,7 +26,7 @@ pub(super) use payloads::{CertRequests, certificate_requests};
 pub(super) use peer::{AuthenticatedPeer, Identified, accepts, peer_credentials, verification};
 pub(super) use pending::{AuthInput, AuthRequest, PendingAuth, UnsignedRequest, VerifiedRequest};
 
-use self::pending::AuthRedirect;
+use self::{peer::HostNames, pending::AuthRedirect};
 use super::{
     Assignment, Failure, NoAddress, Question, configuration,
     context::{Refused, StepContext, at_most_one},
@@ -91,6 +91,16 @@ impl<'e> StepContext<'_, 'e> {
         if self.login().is_some() {
             return self.login_request(payloads, (local, remote));
         }
+        self.identify_request(payloads, (local, remote), &HostNames::Unresolved);
+    }
+
+    /// Finds the connection for a request that is not part of a login, and begins to verify it.
+    fn identify_request(
+        &mut self,
+        payloads: Vec<Payload>,
+        (local, remote): (SocketAddr, SocketAddr),
+        names: &HostNames,
+    ) {
         let Phase::HalfOpen(half) = &self.record.phase else {
             return;
         };
@@ -117,7 +127,10 @@ impl<'e> StepContext<'_, 'e> {
             }
             let policy = self.env.policy;
             let (mixed, auth) = ppk::of_request(negotiated, policy, &payloads, auth)?;
-            Ok((self.identify(&mixed, &payloads, auth.as_ref())?, mixed))
+            Ok((
+                self.identify(&mixed, &payloads, auth.as_ref(), names)?,
+                mixed,
+            ))
         });
         let (identified, mixed) = match identified {
             Ok(identified) => identified,
@@ -130,6 +143,14 @@ impl<'e> StepContext<'_, 'e> {
             Identified::Question(verification) => {
                 self.ask(Question::Verify(verification));
                 self.suspend(PendingAuth::Verifying(request));
+            }
+            Identified::OneOf(connections) => {
+                let address = self.record.path.remote.ip();
+                self.ask(Question::Recognize {
+                    remote: address,
+                    connections,
+                });
+                self.suspend(PendingAuth::Recognizing(request.payloads, (local, remote)));
             }
         }
     }

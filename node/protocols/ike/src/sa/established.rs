@@ -46,6 +46,7 @@ impl EstablishedContext<'_, '_> {
             | Input::Addresses(_)
             | Input::Verified(_)
             | Input::Placed(_)
+            | Input::Recognized(_)
             | Input::Revalidated(_)
             | Input::Signed(_)
             | Input::Eap(_)

@@ -186,6 +186,8 @@ pub enum Input<'a> {
     Placed(Option<GatewayIdentity>),
     /// The answer to [`Question::Locate`]: local and remote addresses, in the order to try them.
     Located(Vec<(IpAddr, IpAddr)>),
+    /// The answer to [`Question::Recognize`]: the connection, if one has the address.
+    Recognized(Option<String>),
     /// A command from an operator or the configuration.
     Command(SaCommand),
     /// Our addresses or routes may have changed, or [`Effect::FindPaths`] is answered.
@@ -414,6 +416,14 @@ pub enum Question {
         connection: String,
         /// The gateway.
         gateway: GatewayIdentity,
+    },
+    /// Find the connection that has an unauthenticated peer's address, by a host name or as a
+    /// single address; answered by [`Input::Recognized`].
+    Recognize {
+        /// The peer's address.
+        remote: IpAddr,
+        /// The connections to choose from, in order.
+        connections: Vec<String>,
     },
     /// Compute our side of a key exchange with an unauthenticated peer ([`Group::answer`]);
     /// answered by [`Input::Exchanged`].

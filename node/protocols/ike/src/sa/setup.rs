@@ -31,6 +31,7 @@ impl StepContext<'_, '_> {
             Input::Exchanged(answer) => self.resume_exchange(AuthInput::Exchanged(answer)),
             Input::Placed(to) => self.resume_exchange(AuthInput::Placed(to)),
             Input::Located(pairs) => self.resume_exchange(AuthInput::Located(pairs)),
+            Input::Recognized(own) => self.resume_exchange(AuthInput::Recognized(own)),
             Input::Command(command) => self.command(command),
             Input::Connected { local, remote } => {
                 if self.uses_connection(local, remote) {

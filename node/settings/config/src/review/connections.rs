@@ -90,8 +90,8 @@ fn shadows(earlier: &Connection, later: &Connection) -> bool {
     let b = &later.auth;
     contains_id(&earlier.remote_id, &later.remote_id)
         && contain(&earlier.local_addrs, &later.local_addrs)
-        && (is_named(earlier)
-            || (!is_named(later) && contain(&earlier.remote_addrs, &later.remote_addrs)))
+        && ((is_named(earlier) && !is_told_apart(earlier, later))
+            || (!is_named(earlier) && !is_named(later) && contain(&earlier.remote_addrs, &later.remote_addrs)))
         && own(earlier) == own(later)
         && (&a.remote, &a.ppk, a.more_remote.is_empty())
             == (&b.remote, &b.ppk, b.more_remote.is_empty())
@@ -106,6 +106,17 @@ fn shadows(earlier: &Connection, later: &Connection) -> bool {
 /// Whether the peer has DNS names, which match any address.
 fn is_named(connection: &Connection) -> bool {
     !connection.remote_names.is_empty()
+}
+
+/// Whether a later connection has a name or a single address by which it gets a peer that the host
+/// names of an earlier one would take too.
+fn is_told_apart(earlier: &Connection, later: &Connection) -> bool {
+    let is_own = |name| !earlier.remote_names.contains(name);
+    let mut hosts = later.remote_hosts();
+    let has_own = later.remote_names.iter().any(is_own)
+        || hosts.any(|host| earlier.may_yield_to(later, host));
+    // Names do not choose among connections that begin with a login.
+    has_own && later.auth.remote.eap().is_none()
 }
 
 /// Whether the first list covers all addresses of the second. An empty list means all addresses.
@@ -330,6 +341,13 @@ mod tests {
         );
         nothing(&two(&from("192.0.2.7"), &from("192.0.2.0/24")));
         nothing(&two(&from("192.0.2.7"), "remote_addrs = ['peer.test']"));
+        for second in ["b.dyn.test", "192.0.2.7"] {
+            nothing(&two(&from("a.dyn.test"), &from(second)));
+        }
+        for second in ["a.dyn.test", "192.0.2.0/24"] {
+            let text = two(&from("a.dyn.test"), &from(second));
+            only(&text, "connection.b", "matches all its peers");
+        }
     }
 
     #[test]

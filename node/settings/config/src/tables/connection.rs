@@ -44,7 +44,7 @@ table! {
         /// The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we
         /// initiate, single addresses are tried in order, followed by those that the names resolve
         /// to; names are resolved on every attempt. If the list contains a name, peers may connect
-        /// from anywhere.
+        /// from anywhere, and the name [chooses among connections](peers.md#peers-with-host-names).
         #[absent("any")]
         remote_addrs: Vec<Remote>,
         /// The peer's UDP port, when we initiate.

@@ -35,6 +35,7 @@ use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, Stat
 use evergate_sync::{Mutex, RwLock};
 use futures::{FutureExt, future::BoxFuture};
 use std::{
+    collections::BTreeMap,
     future::Future,
     io,
     net::IpAddr,
@@ -244,6 +245,10 @@ pub(super) struct Rules {
     pub(super) made: CancellationToken,
     /// The accounting records that were sent, with `None` for Accounting-On.
     pub(super) booked: Mutex<Vec<Option<RecordKind>>>,
+    /// The host names that resolve.
+    pub(super) hosts: Mutex<BTreeMap<String, IpAddr>>,
+    /// The host names that were looked up.
+    pub(super) lookups: Mutex<Vec<String>>,
     can_commit: watch::Sender<bool>,
     disk: Disk,
 }
@@ -278,8 +283,10 @@ impl Process for Rules {
         None
     }
 
-    fn resolve(&self, _: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
-        std::future::ready(Err(io::ErrorKind::NotFound.into())).boxed()
+    fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
+        let found = self.hosts.lock().get(&name).map(|address| vec![*address]);
+        self.lookups.lock().push(name);
+        std::future::ready(found.ok_or(io::ErrorKind::NotFound.into())).boxed()
     }
 
     fn ask_dhcp(&self, _: DhcpQuery) -> BoxFuture<'static, Result<DhcpGrant, DhcpError>> {

@@ -6,6 +6,7 @@ mod lab;
 mod moves;
 mod net;
 mod overdue;
+mod peer_names;
 mod people;
 mod plane;
 mod qcd;

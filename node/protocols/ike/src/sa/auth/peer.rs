@@ -19,6 +19,7 @@ use crate::{
     signature::PeerSignature,
     wire::{self, Auth, AuthMethod, NotifyType, Payload},
 };
+use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
 /// A peer whose AUTH payload verified, or that has proved nothing yet and may begin EAP.
@@ -38,6 +39,26 @@ pub(in crate::sa) enum Identified {
     Peer(AuthenticatedPeer),
     /// The caller must verify the claimed identity.
     Question(Box<Verification>),
+    /// The caller must find out which of these connections has the peer's address.
+    OneOf(Vec<String>),
+}
+
+/// What is known of the host names in connections.
+pub(super) enum HostNames {
+    /// Nothing yet.
+    Unresolved,
+    /// This connection has the peer's address, or none has.
+    Resolved(Option<String>),
+}
+
+/// The first of the connections that take a peer, and those to which its host names may leave the
+/// peer. A connection that takes the peer wherever it is ends the list.
+fn contenders(taking: &[&Connection], remote: IpAddr) -> Vec<String> {
+    let named = taking.iter().take_while(|c| c.depends_on_names(remote));
+    let next = taking
+        .get(named.clone().count())
+        .filter(|c| c.lists(remote));
+    named.chain(next).map(|c| c.name.clone()).collect()
 }
 
 /// The initiator's claimed identity.
@@ -99,6 +120,7 @@ impl StepContext<'_, '_> {
         mixed: &PpkKeys,
         payloads: &[Payload],
         auth: Option<&Auth>,
+        names: &HostNames,
     ) -> Result<Identified, Refused> {
         let negotiated = &mixed.negotiated;
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
@@ -152,9 +174,17 @@ impl StepContext<'_, '_> {
                 remote_id,
             }));
         }
-        let accepting =
-            |c: &&&Connection| auth.is_some_and(|a| accepts(c.remote_auth(0), a.method));
-        let (Some(auth), Some(connection)) = (auth, fitting.iter().find(accepting)) else {
+        fitting.retain(|c| auth.is_some_and(|a| accepts(c.remote_auth(0), a.method)));
+        match names {
+            HostNames::Unresolved => {
+                let contenders = contenders(&fitting, path.remote.ip());
+                if contenders.len() > 1 {
+                    return Ok(Identified::OneOf(contenders));
+                }
+            }
+            HostNames::Resolved(own) => fitting.sort_by_key(|c| Some(&c.name) != own.as_ref()),
+        }
+        let (Some(auth), Some(connection)) = (auth, fitting.first()) else {
             return Err(denied(Failure::BadAuthMethod(remote_id)));
         };
         let octets = octets_of_initiator(negotiated, id_i);
@@ -168,7 +198,7 @@ impl StepContext<'_, '_> {
                 remote_id,
             }));
         }
-        let candidates = fitting.iter().filter(accepting).map(|c| c.name.clone());
+        let candidates = fitting.iter().map(|c| c.name.clone());
         let candidates = (candidates.collect(), 0);
         let question = verification(&remote_id, auth, octets, payloads, candidates);
         question.map(Identified::Question).map_err(denied)

@@ -34,6 +34,8 @@ pub(in crate::sa) enum PendingAuth {
     Revalidating(VerifiedRequest),
     /// The response to our IKE_AUTH awaits the status of the peer's certificates.
     RevalidatingResponse(Vec<Payload>),
+    /// The peer's IKE_AUTH, with its local and remote address, awaits the lookup of host names.
+    Recognizing(Vec<Payload>, (SocketAddr, SocketAddr)),
     /// The peer's IKE_AUTH awaits peer verification.
     Verifying(Box<AuthRequest>),
     /// A verified IKE_AUTH awaits the decision whether to redirect the peer.
@@ -78,6 +80,8 @@ pub(in crate::sa) enum AuthInput {
     Placed(Option<GatewayIdentity>),
     /// Answers [`Question::Locate`](crate::sa::Question::Locate).
     Located(Vec<(IpAddr, IpAddr)>),
+    /// Answers [`Question::Recognize`](crate::sa::Question::Recognize).
+    Recognized(Option<String>),
 }
 
 /// Virtual addresses for a peer.
@@ -175,6 +179,10 @@ impl StepContext<'_, '_> {
             }
             (PendingAuth::RevalidatingResponse(payloads), AuthInput::Revalidated(status)) => {
                 self.revalidated_gateway(payloads, status);
+            }
+            (PendingAuth::Recognizing(payloads, ends), AuthInput::Recognized(own)) => {
+                self.arrived = Some(ends);
+                self.identify_request(payloads, ends, &peer::HostNames::Resolved(own));
             }
             (PendingAuth::Verifying(request), AuthInput::Verified(answer)) => {
                 self.verified_initiator(request, answer);

@@ -195,6 +195,7 @@ impl End {
             }
             Question::Place(_) => Input::Placed(self.places_at.clone()),
             Question::Locate { .. } => Input::Located(self.finds.clone()),
+            Question::Recognize { .. } => Input::Recognized(None),
             Question::Addresses { .. } => return vec![],
         };
         self.step(id, input, now)
