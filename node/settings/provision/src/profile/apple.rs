@@ -5,6 +5,7 @@ use super::{
     algorithms::{ClientAlgorithms, Named},
     plan::{Plan, bare},
 };
+use evergate_ike::certificate::Certificate;
 use evergate_ike::signature::KeyKind;
 use evergate_model::portal::ConnectMode;
 use plist::{Dictionary, Value};
@@ -133,7 +134,7 @@ fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
     match plan.certificate {
         Some(own) => {
             set(&mut all, "PayloadCertificateUUID", plan.uuid(PKCS12));
-            // RSA is the default. Naming any type requires the common name of the gateway's issuer.
+            // RSA is the default. Naming any type requires the common name of a CA of the gateway.
             if own.certificate.key != KeyKind::Rsa {
                 let kind = match own.certificate.key {
                     KeyKind::P256 => "ECDSA256",
@@ -141,7 +142,9 @@ fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
                     KeyKind::P521 => "ECDSA521",
                     other => return Err(ProfileError::Key(other)),
                 };
-                let issuer = plan.gateway.certificate.issuer_common_name();
+                // A renewal may bring another intermediate CA, so this is the root.
+                let authority = plan.gateway.authority.as_ref();
+                let issuer = authority.and_then(Certificate::issuer_common_name);
                 set(&mut all, "CertificateType", kind);
                 set(
                     &mut all,

@@ -195,9 +195,9 @@ pub enum ProfileError {
     /// The user's key is of a kind that the client cannot use.
     #[error("this client cannot use a certificate with an {0} key")]
     Key(evergate_ike::signature::KeyKind),
-    /// Apple's profiles name the issuer of the gateway's certificate, unless the user's key is RSA.
+    /// Apple's profiles name the root of the gateway's certificate, unless the user's key is RSA.
     #[error(
-        "the issuer of the gateway's certificate has no common name, so the user needs an RSA key"
+        "with an ECDSA key, this client needs the common name of the gateway's root CA: name the root with --authority, or give the user an RSA key"
     )]
     NoIssuerName,
     /// The property list cannot be written.

@@ -306,6 +306,14 @@ impl<'a> Plan<'a> {
                  gateway's certificate already; otherwise name it with --authority",
             ),
             (
+                gateway
+                    .authority
+                    .as_ref()
+                    .is_some_and(|a| !a.is_self_issued()),
+                "the authority is an intermediate CA, so the device will refuse a renewed \
+                 certificate from another one: name the root with --authority",
+            ),
+            (
                 self.ike.needs_hybrid,
                 "the connection requires ML-KEM, which needs iOS or macOS 26, or strongSwan 6",
             ),

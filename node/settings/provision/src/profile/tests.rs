@@ -276,33 +276,56 @@ fn a_members_settings_are_parsed() {
 }
 
 #[test]
-fn apple_takes_an_ecdsa_key_with_the_name_of_the_gateways_issuer() {
-    let named = |p: &mut CertificateParams| {
-        p.distinguished_name
-            .push(rcgen::DnType::CommonName, "Our CA")
-    };
-    let gateway = Gateway {
-        login: ProfileLogin::Signature,
-        certificate: certificate(&["vpn.example"], named),
-        ..gateway()
-    };
-    let certificate = Some(UserCertificate {
-        certificate: certificate(&["carol"], |_| {}),
-        pkcs12: Vec::new(),
+fn no_profile_depends_on_an_intermediate_ca_unnoticed() {
+    let [root, intermediate] = ["Our root", "Our R11"].map(|name| {
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
+        params
     });
-    let (text, _) = made(
-        Format::Apple,
-        &gateway,
-        &Request {
-            certificate,
-            ..request()
-        },
-    )
-    .unwrap();
+    let key = KeyPair::generate().unwrap();
+    let signed = |own: &CertificateParams, by| {
+        let made = own.signed_by(&key, &rcgen::Issuer::from_params(by, &key));
+        Certificate::parse(made.unwrap().der()).unwrap()
+    };
+    let own = CertificateParams::new(["vpn.example".to_owned()]).unwrap();
+    let with = |format, authority| {
+        let gateway = Gateway {
+            login: ProfileLogin::Signature,
+            certificate: signed(&own, &intermediate),
+            authority,
+            ..gateway()
+        };
+        let certificate = Some(UserCertificate {
+            certificate: certificate(&["carol"], |_| {}),
+            pkcs12: Vec::new(),
+        });
+        made(
+            format,
+            &gateway,
+            &Request {
+                certificate,
+                ..request()
+            },
+        )
+    };
+    let (text, _) = with(Format::Apple, Some(signed(&root, &root))).unwrap();
     assert!(
-        text.contains(">ECDSA256<") && text.contains(">Our CA<"),
+        text.contains(">ECDSA256<") && text.contains(">Our root<"),
         "{text}"
     );
+    assert!(
+        with(Format::Apple, None)
+            .unwrap_err()
+            .contains("--authority")
+    );
+    for format in Format::ALL {
+        let (text, warnings) = with(format, Some(signed(&root, &root))).unwrap();
+        assert!(!text.contains("Our R11") && !warnings.contains("intermediate"));
+        let (_, warnings) = with(format, Some(signed(&intermediate, &root))).unwrap();
+        assert!(warnings.contains("is an intermediate CA"), "{warnings}");
+    }
 }
 
 #[test]
