@@ -1,6 +1,6 @@
 //! The key of a certificate, its signing request, and the checks of what the CA returns.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use evergate_ike::{
     certificate::{Certificate, MAX_DEPTH},
     identity::Identity,
@@ -9,6 +9,7 @@ use evergate_ike::{
 };
 use evergate_model::Secret;
 use evergate_state::IssuedCertificate;
+use instant_acme::CertificateIdentifier;
 use rcgen::{
     CertificateParams, DistinguishedName, KeyPair, PKCS_RSA_SHA256, PublicKeyData, RsaKeySize,
 };
@@ -35,6 +36,16 @@ pub(crate) fn request(wanted: &AcmeCertificate, key: &Secret) -> anyhow::Result<
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(&KeyPair::try_from(key.expose())?)?;
     Ok(request.der().to_vec())
+}
+
+/// The name by which the CA knows a certificate (RFC 9773 §4.1).
+pub(crate) fn identifier(
+    issued: &IssuedCertificate,
+) -> anyhow::Result<CertificateIdentifier<'static>> {
+    let own = issued.chain.first().context("the chain is empty")?;
+    let own = CertificateDer::from(own.as_slice());
+    let id = CertificateIdentifier::try_from(&own).map_err(|why| anyhow!(why))?;
+    Ok(id.into_owned())
 }
 
 /// Reads the chain that the CA has returned, which has our certificate first (RFC 8555 §9.1).

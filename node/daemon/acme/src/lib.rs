@@ -3,10 +3,12 @@
 //! The owner of the policy's first gateway talks to the CA (`schedule`, `order`). It commits each
 //! step, so a successor continues the same order. The owner of each gateway answers the pending
 //! challenges at that gateway's addresses (`responder`). The replicated state decides when an order
-//! is due ([`AcmeEntry::due_in`](evergate_state::AcmeEntry::due_in)).
+//! is due ([`AcmeEntry::due_in`](evergate_state::AcmeEntry::due_in)), unless the CA advises an
+//! earlier time (`advice`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod advice;
 mod attempt;
 mod certificate;
 mod https;

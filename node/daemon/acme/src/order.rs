@@ -17,8 +17,8 @@ use evergate_state::{
 };
 use evergate_tasks::Task;
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AccountBuilder, AuthorizationStatus, ChallengeStatus, ChallengeType, Error,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use std::{collections::BTreeMap, time::Duration};
@@ -33,6 +33,9 @@ evergate_catalog::limits! {
 /// The longest token of a challenge that is replicated, in bytes. CAs use 43.
 const MAX_TOKEN: usize = 256;
 
+/// The problem type for too many requests (RFC 8555 §6.7).
+const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
+
 /// The schedule for asking whether the CA has validated the names, or issued the certificate.
 const POLL: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
@@ -43,6 +46,8 @@ pub(crate) struct Job {
     pub(crate) attempt: AcmeAttempt,
     pub(crate) wanted: AcmeCertificate,
     pub(crate) account: Option<AcmeAccount>,
+    /// The certificate that is to be replaced.
+    pub(crate) former: Option<IssuedCertificate>,
     /// The order, if another process has begun it.
     pub(crate) begun: Option<AcmeOrder>,
 }
@@ -103,10 +108,7 @@ impl Job {
             && known.directory == directory
             && known.contact == contact
         {
-            let key = PrivatePkcs8KeyDer::from(known.key.expose());
-            return Ok(builder
-                .from_parts(known.url.clone(), key, directory)
-                .await?);
+            return Ok(known_account(builder, known).await?);
         }
         let urls: Vec<String> = contact.iter().map(|to| format!("mailto:{to}")).collect();
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
@@ -132,11 +134,21 @@ impl Job {
             return Ok(account.order(url.clone()).await?);
         }
         let identifiers: Vec<Identifier> = self.wanted.names.iter().map(identifier).collect();
-        let request = match &self.wanted.profile {
+        let request = || match &self.wanted.profile {
             Some(profile) => NewOrder::new(&identifiers).profile(profile),
             None => NewOrder::new(&identifiers),
         };
-        let order = account.new_order(&request).await?;
+        let former = self.former.as_ref();
+        let former = former.filter(|former| former.directory == self.wanted.directory);
+        let order = match former.and_then(|former| certificate::identifier(former).ok()) {
+            // A CA may exempt a replacement from its limits (RFC 9773 §5). It refuses one if the
+            // account or all names are new, or if an earlier attempt has replaced the certificate.
+            Some(id) => match account.new_order(&request().replaces(id)).await {
+                Err(error) if !is_rate_limit(&error) => account.new_order(&request()).await?,
+                placed => placed?,
+            },
+            None => account.new_order(&request()).await?,
+        };
         let placed = AcmeStep::Placed(order.url().to_owned());
         commit(node, &self.attempt, placed).await?;
         Ok(order)
@@ -179,6 +191,21 @@ impl Job {
         }
         Ok(())
     }
+}
+
+/// An account that is registered already. This fetches the CA's directory.
+pub(crate) async fn known_account(
+    builder: AccountBuilder,
+    known: &AcmeAccount,
+) -> Result<Account, Error> {
+    let key = PrivatePkcs8KeyDer::from(known.key.expose());
+    builder
+        .from_parts(known.url.clone(), key, known.directory.clone())
+        .await
+}
+
+fn is_rate_limit(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if problem.r#type.as_deref() == Some(RATE_LIMITED))
 }
 
 fn identifier(name: &Identity) -> Identifier {

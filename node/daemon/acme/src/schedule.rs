@@ -3,6 +3,7 @@
 //! An owner is known to reach the outer network, and its epoch fences what it commits.
 
 use crate::{
+    advice::{self, Advice},
     attempt::{commit, failure},
     https::RetryAfter,
     order::Job,
@@ -10,10 +11,13 @@ use crate::{
 use anyhow::anyhow;
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
-use evergate_model::UnixMillis;
+use evergate_model::{GatewayId, UnixMillis};
 use evergate_state::{AcmeAttempt, AcmeStep, Owner, State, Topic};
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 evergate_catalog::limits! {
     /// Time for one ACME order. A CA usually takes seconds.
@@ -27,7 +31,7 @@ const UNRECORDED_PAUSE: Duration = Duration::from_secs(60);
 enum Next {
     /// Nothing, until the state changes.
     Idle,
-    /// Nothing for this time, unless the state changes.
+    /// Nothing for this time, unless the state or the CA's advice changes.
     Wait(Duration),
     /// Begins or continues an order.
     Order(Box<Job>),
@@ -35,23 +39,42 @@ enum Next {
 
 /// Runs until the log ends.
 pub(crate) async fn run(node: Arc<MemberHandle>) {
+    let (advisor, advice) = watch::channel(Advice::new());
+    tokio::select! {
+        () = advice::follow(&node, &advisor) => {}
+        () = order_when_due(&node, advice) => {}
+    }
+}
+
+/// The gateway whose owner talks to the CA.
+pub(crate) fn ordering_gateway(state: &State) -> GatewayId {
+    let first = state.policy().gateways.first();
+    first.map(|first| first.id).unwrap_or_default()
+}
+
+async fn order_when_due(node: &MemberHandle, mut advice: watch::Receiver<Advice>) {
     let mut applied = node.replica.follow(Topic::Cluster);
     loop {
         let me = &node.me;
         let clock = &node.clock;
         let now = clock.now();
         let calendar = clock.calendar();
-        let next = node.replica.read(|state| next(state, me, now, calendar));
+        let next = node
+            .replica
+            .read(|state| next(state, me, &advice.borrow_and_update(), now, calendar));
         let changed = match next {
             Next::Idle => applied.changed().await,
-            Next::Wait(left) => timeout(left, applied.changed()).await.unwrap_or(Ok(())),
+            Next::Wait(left) => tokio::select! {
+                changed = timeout(left, applied.changed()) => changed.unwrap_or(Ok(())),
+                changed = advice.changed() => changed,
+            },
             Next::Order(job) => {
                 let attempt = job.attempt.clone();
                 let is_over = move |state: &State| !state.is_current_attempt(&attempt);
                 tokio::select! {
                     biased;
                     () = node.replica.until(Topic::Cluster, is_over) => {}
-                    () = carry_out(&node, &job) => {}
+                    () = carry_out(node, &job) => {}
                 }
                 applied.changed().await
             }
@@ -62,16 +85,23 @@ pub(crate) async fn run(node: Arc<MemberHandle>) {
     }
 }
 
-fn next(state: &State, me: &Owner, now: UnixMillis, calendar: UnixMillis) -> Next {
+fn next(state: &State, me: &Owner, advice: &Advice, now: UnixMillis, calendar: UnixMillis) -> Next {
     let all = state.acme().of(state.policy());
-    let all = all.map(|(wanted, entry)| (entry.due_in(wanted, now, calendar), wanted, entry));
+    let all = all.map(|(wanted, entry)| {
+        let certificate = entry.certificate.as_ref();
+        let advised = certificate.and_then(|issued| advice.get(&issued.chain).copied());
+        (
+            entry.due_as_advised_in(wanted, advised, now, calendar),
+            wanted,
+            entry,
+        )
+    });
     // An order in progress comes first, because its challenges keep a port open.
     let first = all.min_by_key(|(left, _, entry)| (*left, entry.order.is_none()));
     let Some((left, wanted, entry)) = first else {
         return Next::Idle;
     };
-    let gateway = state.policy().gateways.first();
-    let gateway = gateway.map(|first| first.id).unwrap_or_default();
+    let gateway = ordering_gateway(state);
     match state.epoch_of(gateway, me) {
         None => Next::Idle,
         Some(_) if !left.is_zero() => Next::Wait(left),
@@ -84,6 +114,7 @@ fn next(state: &State, me: &Owner, now: UnixMillis, calendar: UnixMillis) -> Nex
             },
             wanted: wanted.clone(),
             account: entry.account.clone(),
+            former: entry.certificate.clone(),
             begun: entry.order.clone(),
         })),
     }
@@ -126,7 +157,7 @@ async fn carry_out(node: &MemberHandle, job: &Job) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_model::{GatewayId, Secret};
+    use evergate_model::Secret;
     use evergate_state::{Command, Entry, Outcome};
     use std::path::Path;
 
@@ -165,7 +196,9 @@ mod tests {
             0,
             Arc::new(evergate_config::parse(text, Path::new(".")).unwrap().policy),
         );
-        let next = |state: &State, me: &Owner| next(state, me, UnixMillis(0), UnixMillis(0));
+        let next = |state: &State, me: &Owner| {
+            next(state, me, &Advice::new(), UnixMillis(0), UnixMillis(0))
+        };
         let mut state = State::new();
         let first = restart(&mut state, 1);
         assert!(matches!(next(&state, &first), Next::Idle));

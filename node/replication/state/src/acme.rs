@@ -167,6 +167,13 @@ impl IssuedCertificate {
         }
     }
 
+    fn advised_renewal(&self, advised: Option<UnixMillis>) -> UnixMillis {
+        // A CA that finds every new certificate due must not cause a series of orders.
+        let earliest = self.not_before + self.lifetime() / 64;
+        let own = self.renewal();
+        advised.map_or(own, |at| at.max(earliest).min(own))
+    }
+
     fn is_for(&self, wanted: &AcmeCertificate) -> bool {
         (&self.directory, &self.profile) == (&wanted.directory, &wanted.profile)
             && self.names.iter().all(|name| wanted.names.contains(name))
@@ -183,12 +190,24 @@ impl AcmeEntry {
         now: UnixMillis,
         calendar: UnixMillis,
     ) -> Duration {
+        self.due_as_advised_in(wanted, None, now, calendar)
+    }
+
+    /// Likewise, if the CA has advised to renew the certificate at this calendar time. The advice
+    /// can only bring a renewal forward.
+    pub fn due_as_advised_in(
+        &self,
+        wanted: &AcmeCertificate,
+        advised: Option<UnixMillis>,
+        now: UnixMillis,
+        calendar: UnixMillis,
+    ) -> Duration {
         if self.order.is_some() {
             return Duration::ZERO;
         }
         let kept = self.certificate.as_ref();
         let kept = kept.filter(|certificate| !self.is_forced && certificate.is_for(wanted));
-        let renewal = kept.map_or(calendar, IssuedCertificate::renewal);
+        let renewal = kept.map_or(calendar, |kept| kept.advised_renewal(advised));
         renewal.since(calendar).max(self.paused_until.since(now))
     }
 

@@ -146,6 +146,25 @@ fn a_certificate_is_renewed_after_a_share_of_its_lifetime() {
 }
 
 #[test]
+fn advice_brings_a_renewal_forward_but_causes_no_series_of_orders() {
+    const LIFETIME: u64 = 96 * 86_400_000;
+    let mut state = configured();
+    step(&mut state, issued(LIFETIME, 0));
+    let due_in = |state: &State, advised, calendar| {
+        let wanted = &state.policy().acme[0];
+        let (advised, calendar) = (Some(UnixMillis(advised)), UnixMillis(calendar));
+        let left = entry(state).due_as_advised_in(wanted, advised, state.clock(), calendar);
+        u64::try_from(left.as_millis()).unwrap()
+    };
+    assert_eq!(due_in(&state, LIFETIME / 2, 0), LIFETIME / 2);
+    assert_eq!(due_in(&state, LIFETIME, 0), LIFETIME / 3 * 2);
+    assert_eq!(due_in(&state, 0, 0), LIFETIME / 64);
+    assert_eq!(due_in(&state, 0, LIFETIME / 2), 0);
+    step(&mut state, failed(0, false));
+    assert_eq!(due_in(&state, 0, LIFETIME / 2), 60_000);
+}
+
+#[test]
 fn a_clock_that_is_ahead_causes_no_series_of_orders() {
     let mut state = configured();
     step(&mut state, issued(80 * DAY, 365 * DAY));
