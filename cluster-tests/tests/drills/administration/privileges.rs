@@ -14,6 +14,7 @@ use std::path::Path;
 /// `CAP_NET_BIND_SERVICE`, `CAP_NET_ADMIN` and `CAP_NET_RAW`.
 const NETWORK: u64 = 1 << 10 | 1 << 12 | 1 << 13;
 const DAC_OVERRIDE: u64 = 1 << 1;
+const IPC_LOCK: u64 = 1 << 14;
 const SYS_ADMIN: u64 = 1 << 21;
 
 /// A hook that writes the names of the attempts that succeed. $1 is the member's directory.
@@ -64,6 +65,15 @@ fn of_threads(pid: u32, field: &str) -> Result<Vec<u64>> {
 
 fn keeps_only(member: &mut Member, capabilities: u64) -> Result<()> {
     let pid = member.process()?.pid();
+    // On a machine with swap, a member may keep the right to lock its memory. Then it uses it.
+    let locks = of_threads(pid, "CapEff:")?[0] & IPC_LOCK;
+    if locks != 0 {
+        let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
+        ensure!(locked.context("no VmLck")?.trim() != "0 kB", "{status}");
+        ensure!(fs::read_to_string("/proc/swaps")?.lines().count() > 1);
+    }
+    let capabilities = capabilities | locks;
     for (field, expected) in [
         ("CapEff:", capabilities),
         ("CapPrm:", capabilities),

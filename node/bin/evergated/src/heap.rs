@@ -175,10 +175,12 @@ pub(crate) async fn return_memory_of_jobs() -> ! {
 /// policy. The threads of one arena after the other wait meanwhile, if they allocate.
 pub(crate) fn return_free_memory() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: the call touches only memory that is free.
-    unsafe {
-        libc::malloc_trim(0);
-    }
+    evergate_host::swap::unlocked_for(|| {
+        // SAFETY: the call touches only memory that is free.
+        unsafe {
+            libc::malloc_trim(0);
+        }
+    });
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use evergate_confinement::{
     files,
 };
 use evergate_dataplane::FastPathPrograms;
-use evergate_host::ports;
+use evergate_host::{ports, swap};
 use evergate_ike::policy::Policy;
 use nix::unistd::geteuid;
 use std::{
@@ -100,7 +100,14 @@ impl Privileges {
         let fast_path = Arc::new(FastPathPrograms::load(interfaces));
         // The buffers of an interface are locked whenever it appears.
         wanted.extend((interfaces > 0).then_some(CAP_IPC_LOCK));
+        let may_swap = swap::is_possible();
+        wanted.extend((may_swap && swap::needs_capability()).then_some(CAP_IPC_LOCK));
         let capabilities = keep_only(&wanted)?;
+        // With `realtime`, the memory is locked later, and that lock is never lifted.
+        if may_swap && config.realtime() != RealtimeSetting::Required {
+            // The doctor reports a refusal.
+            let _ = swap::keep_out();
+        }
         let seccomp = calls::deny_unneeded_except(match interfaces {
             0 => XdpUse::Never,
             _ => XdpUse::Attach,

@@ -48,6 +48,7 @@ pub mod routes;
 pub mod routing_tables;
 pub mod rtnl;
 pub mod rule_set;
+pub mod swap;
 mod switch;
 pub mod sys;
 pub mod tunnel_nat;

@@ -23,7 +23,8 @@ pub fn raise_thread() -> io::Result<()> {
 /// Without `CAP_IPC_LOCK` or an unlimited `RLIMIT_MEMLOCK`.
 pub fn lock_memory() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
-    if soft == RLIM_INFINITY {
+    if hard == RLIM_INFINITY {
+        setrlimit(Resource::RLIMIT_MEMLOCK, hard, hard)?;
         return sys::lock_pages();
     }
     // Under a limit, allocations would fail once the process has grown. With a limit of zero, the

@@ -117,6 +117,12 @@ pub(crate) fn lock_pages() -> io::Result<()> {
     check(result).map(drop)
 }
 
+/// Undoes [`lock_pages`].
+pub(crate) fn unlock_pages() -> io::Result<()> {
+    // SAFETY: the call takes no pointer, and changes the content of no memory.
+    check(unsafe { libc::munlockall() }).map(drop)
+}
+
 /// The name and the address of an interface in a socket's network namespace; `None` if it is not
 /// Ethernet. Unlike a list of all interfaces, this costs the same on a host that has thousands.
 pub(crate) fn ethernet(fd: BorrowedFd<'_>, device: u32) -> io::Result<Option<(String, [u8; 6])>> {

@@ -467,7 +467,8 @@ async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity,
     failures.map(say).collect()
 }
 
-/// Reports limits that the kernel cannot enforce, and hooks of the policy that are not run.
+/// Reports limits that the kernel cannot enforce, keys that can reach swap, and hooks of the policy
+/// that are not run.
 fn confinement(privileges: &Privileges, policy: &Policy) -> Vec<Finding> {
     let mut children = policy.connections.iter().flat_map(|c| &c.children);
     let has_hooks = children.any(|child| child.updown.is_some());
@@ -481,7 +482,10 @@ fn confinement(privileges: &Privileges, policy: &Policy) -> Vec<Finding> {
         let text = format!("the policy names route hooks, but none is run here: {why}");
         Subject::RouteHook.finding(Severity::Error, text)
     });
-    let gaps = privileges.gaps().into_iter();
+    let swapped = evergate_host::swap::is_exposed().then(|| {
+        "keys can reach this host's swap: deny swap to the member's control group, or restart the member with CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK".to_owned()
+    });
+    let gaps = privileges.gaps().into_iter().chain(swapped);
     let gaps = gaps.map(|text| Subject::Privileges.finding(Severity::Warning, text));
     gaps.chain(refused).chain(unannounced).collect()
 }
