@@ -1,6 +1,6 @@
 //! The key of a certificate, its signing request, and the checks of what the CA returns.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use evergate_ike::{
     certificate::{Certificate, MAX_DEPTH},
     identity::Identity,
@@ -9,10 +9,11 @@ use evergate_ike::{
 };
 use evergate_model::Secret;
 use evergate_state::IssuedCertificate;
+use instant_acme::CertificateIdentifier;
 use rcgen::{
     CertificateParams, DistinguishedName, KeyPair, PKCS_RSA_SHA256, PublicKeyData, RsaKeySize,
 };
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls_pki_types::CertificateDer;
 
 /// A private key, as PKCS #8 in DER. Android, and iOS without a profile, accept only RSA.
 pub(crate) fn new_key() -> anyhow::Result<Secret> {
@@ -37,6 +38,16 @@ pub(crate) fn request(wanted: &AcmeCertificate, key: &Secret) -> anyhow::Result<
     Ok(request.der().to_vec())
 }
 
+/// The name by which the CA knows a certificate (RFC 9773 §4.1).
+pub(crate) fn identifier(
+    issued: &IssuedCertificate,
+) -> anyhow::Result<CertificateIdentifier<'static>> {
+    let own = issued.chain.first().context("the chain is empty")?;
+    let own = CertificateDer::from(own.as_slice());
+    let id = CertificateIdentifier::try_from(&own).map_err(|why| anyhow!(why))?;
+    Ok(id.into_owned())
+}
+
 /// Reads the chain that the CA has returned, which has our certificate first (RFC 8555 §9.1).
 pub(crate) fn issued(
     wanted: &AcmeCertificate,
@@ -44,8 +55,8 @@ pub(crate) fn issued(
     key: Secret,
 ) -> anyhow::Result<IssuedCertificate> {
     let mut all = Vec::new();
-    for der in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        all.push(Certificate::parse(&der?)?);
+    for der in evergate_files::certificates(pem.as_bytes())? {
+        all.push(Certificate::parse(&der)?);
     }
     let (own, issuers) = all.split_first().context("the CA has sent none")?;
     ensure!(issuers.len() <= MAX_DEPTH, "its chain is too long");

@@ -7,7 +7,7 @@ use crate::{
     refresh::{Question, Verdict},
     requests::{TokenFailure, token_request, token_response},
     sign_in::{authorization_url, code_in},
-    token::{Keys, LOGOUT_EVENT},
+    token::{Keys, LOGOUT_EVENT, may_have_newer_key},
     transaction::Transaction,
 };
 use aws_lc_rs::{
@@ -121,17 +121,17 @@ fn only_a_public_key_of_the_provider_makes_a_token() {
     let tag = base64(hmac::sign(&public, symmetric.as_bytes()).as_ref());
     let refusal = accept_id_token(&format!("{symmetric}.{tag}")).unwrap_err();
     assert!(refusal.to_string().contains("must choose RS256"));
-    for forged in [
-        signed(2, "k", &id_claims()),
-        format!("{other}.{signature}"),
-        format!("{symmetric}.{tag}"),
-        format!("{}.", unsigned("none", "k", &id_claims())),
-        "..".to_owned(),
+    for (forged, fetches_keys) in [
+        (signed(2, "k", &id_claims()), true),
+        (signed(3, "new", &id_claims()), true),
+        (format!("{other}.{signature}"), true),
+        (format!("{symmetric}.{tag}"), false),
+        (format!("{}.", unsigned("none", "k", &id_claims())), false),
+        ("..".to_owned(), false),
     ] {
         assert!(accept_id_token(&forged).is_err(), "{forged}");
-        assert!(!keys().may_lack_key_of(&forged), "{forged}");
+        assert_eq!(may_have_newer_key(&forged), fetches_keys, "{forged}");
     }
-    assert!(keys().may_lack_key_of(&signed(3, "new", &id_claims())));
 }
 
 #[test]
@@ -240,6 +240,7 @@ fn a_sign_in_at_the_portal_gives_no_session_of_the_console() {
     let access = AccessPolicy {
         portal: Some(Portal {
             sign_in_grace: Duration::ZERO,
+            refusal_grace: None,
             url: "https://portal.example".into(),
             title: String::new(),
             connection: String::new(),
@@ -326,7 +327,7 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
         access: &access,
         provider: &provider,
         subject: "ann",
-        has_groups_from_userinfo: false,
+        has_groups_from_userinfo: true,
     };
     let judge = |userinfo: Value| {
         let more = Claims(changed(json!({"sub": "ann"}), &userinfo));
@@ -342,6 +343,46 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
     assert_eq!(omitted, Verdict::Holds(Some(Vec::new())));
     assert!(matches!(judge(json!({"email": "a@b"})), Verdict::Ended(_)));
     assert!(matches!(judge(json!({"sub": "bob"})), Verdict::Ended(_)));
+}
+
+#[test]
+fn a_source_that_never_named_groups_does_not_take_them_away() {
+    let access = AccessPolicy::default();
+    let judge = |provider: &OidcProvider, has_groups_from_userinfo, token, userinfo: Option<_>| {
+        let question = Question {
+            access: &access,
+            provider,
+            subject: "ann",
+            has_groups_from_userinfo,
+        };
+        question.judge(Claims(token), userinfo.map(Claims)).unwrap()
+    };
+    let person = |email: &str| json!({"sub": "ann", "email": email, "email_verified": true});
+    let mut provider = provider();
+    for (email, without_groups) in [
+        ("ann@example.org", Verdict::Holds(Some(Vec::new()))),
+        ("ann@elsewhere.test", Verdict::NotAdmitted),
+    ] {
+        let ann = || person(email);
+        // The groups were in the ID token.
+        let by_userinfo = |token| judge(&provider, false, token, Some(ann()));
+        assert_eq!(by_userinfo(Value::Null), Verdict::Holds(None));
+        assert_eq!(by_userinfo(json!({"sub": "ann"})), without_groups);
+        assert_eq!(judge(&provider, false, ann(), None), without_groups);
+        // They were in UserInfo.
+        assert_eq!(judge(&provider, true, ann(), None), Verdict::Holds(None));
+        assert_eq!(
+            judge(&provider, true, Value::Null, Some(ann())),
+            without_groups
+        );
+    }
+    // Where no group admits anybody, the address still decides.
+    provider.admission.groups.clear();
+    let moved = Some(person("ann@elsewhere.test"));
+    assert_eq!(
+        judge(&provider, false, Value::Null, moved),
+        Verdict::NotAdmitted
+    );
 }
 
 #[test]
@@ -399,6 +440,7 @@ fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
         gateway_address: None,
         sign_in_lifetime: provider.check_interval,
         sign_in_grace: provider.check_interval,
+        refusal_grace: None,
         max_devices: 1,
         approve_devices: false,
         profile: Default::default(),

@@ -159,11 +159,6 @@ impl Validator<'_> {
     }
 }
 
-/// A file without the byte order mark that editors on Windows put before UTF-8.
-pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
-}
-
 /// The certificates in a file, in DER; at least one.
 ///
 /// # Errors

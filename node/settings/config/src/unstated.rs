@@ -1,7 +1,10 @@
 //! Keys whose default has become stricter. An entry that is in force keeps its value while its
 //! document does not name the key, so that the same file locks nobody out after an upgrade.
 
-use crate::{Config, tables::interface::is_exclusive_by_default};
+use crate::{
+    Config,
+    tables::{interface::is_exclusive_by_default, radius::default_methods},
+};
 use evergate_ike::policy::{Change, Connection, Policy, RevocationPolicy, TunnelInterface};
 use std::collections::BTreeSet;
 
@@ -10,6 +13,8 @@ use std::collections::BTreeSet;
 pub struct Unstated {
     /// The interfaces without the key `exclusive`.
     pub(crate) exclusive: Vec<String>,
+    /// The RADIUS groups without the key `methods`.
+    pub(crate) methods: Vec<String>,
     /// The connections in which a round with certificates lacks the key `revocation`.
     pub(crate) revocation: BTreeSet<String>,
     /// Those in which a round spells out its default. They keep nothing.
@@ -30,6 +35,16 @@ impl Config {
                 && present.interfaces.iter().any(was_open)
             {
                 interface.exclusive = false;
+            }
+        }
+        for group in &mut policy.radius {
+            // People may have no other way to log in than EAP-TLS.
+            if let Some(old) = present.radius_group(&group.name)
+                && old.relays_unproven_names()
+                && old.methods == default_methods(true)
+                && unstated.methods.contains(&group.name)
+            {
+                group.methods.clone_from(&old.methods);
             }
         }
         for name in unstated.revocation.difference(&unstated.stated_revocation) {

@@ -335,10 +335,14 @@ pub(super) async fn load(
         let hash = digest::digest(&digest::SHA256, &bytes).as_ref().to_vec();
         match known.filter(|_| hash == known_hash) {
             Some(crl) => Ok((crl, hash)),
-            None => Crl::parse(&bytes).map(|crl| (Arc::new(crl), hash)),
+            None => {
+                let der = evergate_files::crl(&bytes).map_err(|error| error.to_string())?;
+                let crl = Crl::parse(&der).map_err(|error| error.to_string())?;
+                Ok((Arc::new(crl), hash))
+            }
         }
     };
     let parsed = Task::contained("crl").spawn_blocking(parse).await;
     let parsed = parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))?;
-    parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))
+    parsed.map_err(CrlLoadError::Malformed)
 }

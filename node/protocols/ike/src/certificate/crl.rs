@@ -157,7 +157,8 @@ impl Crl {
         } else {
             let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             let pem = CertificateRevocationListDer::from_pem_slice(text);
-            pem.map_err(malformed)?.to_vec()
+            // The library's error quotes its input, which may have a key beside the CRL.
+            pem.map_err(|_| malformed("neither DER nor PEM"))?.to_vec()
         };
         let signed = Signed::parse(&der)?;
         let mut fields = Fields::read(signed.data).map_err(malformed)?;

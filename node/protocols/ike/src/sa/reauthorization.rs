@@ -395,6 +395,7 @@ impl Case<'_> {
         };
         // A peer that moves into the networks of another connection keeps its own.
         other.covers(local, remote)
+            && !other.may_yield_to(own, remote)
             && other.covers(path.local.ip(), path.remote.ip())
             && !proof.credentials.iter().any(has_refused)
             && self.meets(other).is_ok()

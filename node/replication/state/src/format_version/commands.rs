@@ -148,6 +148,9 @@ fn of_people(change: &PeopleCommand) -> FormatVersion {
         | PeopleCommand::RemoveDevice { .. }
         | PeopleCommand::ApproveDevice { .. }
         | PeopleCommand::CountWrongCode => FormatVersion::SECOND,
+        PeopleCommand::EndByProvider { .. } | PeopleCommand::NoteGroupsFromUserinfo { .. } => {
+            FormatVersion::THIRD
+        }
     }
 }
 

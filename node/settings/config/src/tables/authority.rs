@@ -2,7 +2,6 @@
 
 use crate::{
     exporter::Exporter,
-    files::without_bom,
     schema::{Named, Shape, Textual, table},
     stored::StoredValue,
     validator::Validator,
@@ -12,7 +11,6 @@ use evergate_ike::{
     identity::Identity,
     policy::Authority,
 };
-use rustls_pki_types::{CertificateRevocationListDer, pem::PemObject};
 use std::{path::PathBuf, sync::Arc};
 use toml::Spanned;
 
@@ -161,23 +159,20 @@ impl Validator<'_> {
         authorities: &[Certificate],
     ) -> Option<RevocationList> {
         let bytes = self.file(file).filter(|_| !authorities.is_empty())?;
-        let has_several = CertificateRevocationListDer::pem_slice_iter(without_bom(&bytes))
-            .nth(1)
-            .is_some();
-        let problem = match Crl::parse(&bytes) {
-            // Only the first would count.
-            Ok(_) if has_several => {
-                "the file has several CRLs, expected an [authorities.NAME] table for each"
-                    .to_owned()
-            }
+        let der = evergate_files::crl(&bytes).map_err(|error| error.to_string());
+        let parsed = der.and_then(|der| Crl::parse(&der).map_err(|error| error.to_string()));
+        let problem = match parsed {
             Ok(crl) if crl.is_delta() => {
                 "it is a delta CRL, expected the complete one here, and the delta's address in crl_uris".to_owned()
             }
             Ok(crl) if authorities.iter().any(|a| crl.is_signed_by(&a.spki)) => {
-                return Some(RevocationList(crl, Arc::new(bytes)));
+                // A file that is applied again must not differ from what is stored of it.
+                let is_plain = Crl::parse(&bytes).is_ok_and(|as_it_is| as_it_is == crl);
+                let stored = if is_plain { bytes } else { crl.der().to_vec() };
+                return Some(RevocationList(crl, Arc::new(stored)));
             }
             Ok(_) => "the CRL is not signed by a certificate in cacert".to_owned(),
-            Err(error) => error.to_string(),
+            Err(error) => error,
         };
         let path = file.get_ref().display();
         self.error(

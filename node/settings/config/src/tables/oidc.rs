@@ -3,7 +3,6 @@
 use crate::{
     Severity,
     exporter::Exporter,
-    files::without_bom,
     schema::{Named, Tracked, durations, items, table, unplaced},
     stored::{PREFIX, StoredValue},
     validator::Validator,
@@ -194,7 +193,7 @@ impl Validator<'_> {
             (Some(secret), None) => Zeroizing::new(secret.0.expose().to_vec()),
             (None, Some(file)) => match self.stored(&file, StoredValue::client_secret) {
                 Some(stored) => return stored,
-                None => self.private_file(&file)?,
+                None => Zeroizing::new(self.secret_text(&file)?.as_bytes().to_vec()),
             },
             (Some(_), Some(_)) => {
                 let what = "expected either \"client_secret\" or \"client_secret_file\"";
@@ -202,7 +201,7 @@ impl Validator<'_> {
                 return None;
             }
         };
-        let text = without_bom(&bytes).trim_ascii();
+        let text = bytes.trim_ascii();
         if !(1..=MAX_CLIENT_SECRET).contains(&text.len())
             || !text.iter().all(|byte| (b' '..=b'~').contains(byte))
             || text.starts_with(PREFIX.as_bytes())

@@ -72,7 +72,8 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
     }
     let sources = plugin.take("source");
     table.list("source_addrs", sources.iter().flat_map(Setting::items));
-    let why = "only MSCHAPv2 and EAP-TLS are relayed; see methods for PEAP, EAP-TTLS and others. \
+    let why = "only MSCHAPv2 is relayed; see checks_certificate_name for EAP-TLS, and methods for \
+               PEAP, EAP-TTLS and others. \
                EAP-MD5 and EAP-GTC give no key, so a server that proposes them is asked for \
                another method";
     plugin.remark(Changed, why);

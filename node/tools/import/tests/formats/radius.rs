@@ -40,7 +40,7 @@ fn servers_become_a_group() {
     );
     assert!(group.accounting && group.dae.is_some() && group.nas_identifier == "strongSwan");
     assert_eq!(done.connection("a").remote_eap().unwrap().groups, ["staff"]);
-    done.notes(Changed, "only MSCHAPv2 and EAP-TLS are relayed");
+    done.notes(Changed, "only MSCHAPv2 is relayed");
     done.notes(Changed, "EAP-MD5");
     done.notes(Changed, "sockets");
     assert!(!format!("{:?}", done.import).contains("hunter"));

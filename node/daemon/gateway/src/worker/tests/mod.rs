@@ -1,10 +1,12 @@
 //! End-to-end gateway tests over an in-memory network.
 
+mod accounting;
 mod holdover;
 mod lab;
 mod moves;
 mod net;
 mod overdue;
+mod peer_names;
 mod people;
 mod plane;
 mod qcd;

@@ -221,6 +221,11 @@ fn an_earlier_connection_takes_only_the_peers_that_it_would_get() {
         stays(&pair.a, |w| w.earlier().children.clear());
         stays(&pair.b, |w| w.earlier().remote_id = somebody_else());
         stays(&pair.b, |w| {
+            let earlier = w.earlier();
+            earlier.remote_addrs.clear();
+            earlier.remote_names = vec!["else.test".into()];
+        });
+        stays(&pair.b, |w| {
             w.earlier().local_id = Some("else.test".parse().unwrap());
         });
         stays(&pair.b, |w| {
