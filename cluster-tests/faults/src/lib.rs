@@ -139,6 +139,9 @@ impl PartDecorator for Faults {
         if self.plant == Some(Plant::Silence) {
             config.replica.apply = plant::forget_former_owners(config.replica.apply);
         }
+        if self.plant == Some(Plant::Status) {
+            config.replica.apply = plant::forget_revocations(config.replica.apply);
+        }
         if self.plant == Some(Plant::Apply) {
             config.replica.apply = plant::skew_time(config.replica.apply, &config.name);
         }

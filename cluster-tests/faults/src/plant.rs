@@ -97,6 +97,8 @@ pub(crate) enum Plant {
     Move,
     /// Child SAs are installed without the rights of their principal.
     Rights,
+    /// The cluster does not keep the revocations that a member has learnt.
+    Status,
     /// The member panics while it starts.
     Panic,
     /// The supervisor panics when it begins a handover.
@@ -136,6 +138,7 @@ impl Plant {
             "twice" => Self::Twice,
             "move" => Self::Move,
             "rights" => Self::Rights,
+            "status" => Self::Status,
             "panic" => Self::Panic,
             "supervisor-panic" => Self::SupervisorPanic,
             "sa-panic" => Self::SaPanic,
@@ -186,6 +189,7 @@ impl Plant {
             | Self::Holdover
             | Self::Survey
             | Self::Silence
+            | Self::Status
             | Self::Path
             | Self::Lease
             | Self::Fencer
@@ -343,6 +347,19 @@ pub(crate) fn forget_former_owners(apply: ApplyEntry) -> ApplyEntry {
         for command in &mut entry.commands {
             if let Command::NoteFormerOwner(_, holdover) = command {
                 *holdover = Duration::ZERO;
+            }
+        }
+        apply(state, &entry, term)
+    })
+}
+
+/// Applies no report of a revocation, so that an earlier good status stands.
+pub(crate) fn forget_revocations(apply: ApplyEntry) -> ApplyEntry {
+    Arc::new(move |state, entry, term| {
+        let mut entry = entry.clone();
+        for command in &mut entry.commands {
+            if let Command::NoteStatuses(statuses) = command {
+                statuses.retain(|status| !status.revoked);
             }
         }
         apply(state, &entry, term)

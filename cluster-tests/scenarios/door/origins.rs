@@ -6,7 +6,7 @@ use evergate_cluster_tests::bad_changes::{BAD_CHANGES, PRESENT};
 use evergate_config::PolicyTable;
 use evergate_ike::{
     certificate::KnownCrls,
-    policy::{Authority, Managed, Policy},
+    policy::{Authority, Managed, Policy, RemoteAuth},
 };
 use evergate_model::{Secret, UnixMillis};
 use evergate_state::{Command, Compromise, Entry, FormatVersion, MemberCapabilities, State};
@@ -50,6 +50,21 @@ fn with(more: &str) -> Policy {
     parsed(&format!("{PRESENT}\n{more}")).policy
 }
 
+fn authority() -> Authority {
+    Authority {
+        crl_uris: Vec::new(),
+        name: "ca".to_owned(),
+        certificate: Vec::new(),
+        subject: Vec::new(),
+        issuer: Vec::new(),
+        key_hash: Default::default(),
+        not_before: UnixMillis(0),
+        not_after: UnixMillis(0),
+        crl: None,
+        ocsp_uris: Vec::new(),
+    }
+}
+
 fn of_the_table() -> impl Iterator<Item = Case> {
     BAD_CHANGES.iter().map(|bad| {
         let versions = [with(""), with_entry(&with(""), bad)];
@@ -73,16 +88,25 @@ fn of_the_cluster() -> Vec<Case> {
     let mut local = with("");
     local.authorities.push(Authority {
         crl_uris: vec!["file:///etc/shadow".to_owned()],
-        name: "ca".to_owned(),
-        certificate: Vec::new(),
-        subject: Vec::new(),
-        issuer: Vec::new(),
-        key_hash: Default::default(),
-        not_before: UnixMillis(0),
-        not_after: UnixMillis(0),
-        crl: None,
-        ocsp_uris: Vec::new(),
+        ..authority()
     });
+
+    let with_certificates = |more| {
+        let mut policy = with(&format!("[connections.open.children.n]\n{more}"));
+        policy.authorities.push(authority());
+        let open = policy.connections.iter_mut().last();
+        open.expect("it was added above").auth.remote = RemoteAuth::Pubkey {
+            constraint: Default::default(),
+            authorities: Default::default(),
+            certificates: Vec::new(),
+            raw_keys: Vec::new(),
+            ipseckey: None,
+            revocation: Default::default(),
+        };
+        policy
+    };
+    let erin = || with_certificates("[users.erin]");
+    let removed = vec![set_policy(1, with_certificates(""))];
 
     let key = || with("[secrets.s]\nsecret = 'known'");
     let compromise = Command::DeclareCompromise(Box::new(Compromise {
@@ -124,6 +148,7 @@ fn of_the_cluster() -> Vec<Case> {
         stale,
         hook,
         plain("LocalPath", "a path on one member", local),
+        Case::new("RemovedName", "user forget", [erin(), erin()], removed),
         Case::new("Exposure", "compromised", [key(), key()], replaced),
         Case::new("Relay", "cannot relay", [with(""), shared], no_relay),
         Case::new(
@@ -147,7 +172,7 @@ fn is_exempt(guard: &str, origin: Origin) -> bool {
     match guard {
         "Version" => origin == User,
         "Owner" => matches!(origin, Controller | Upkeep | User),
-        "Group" => matches!(origin, Rollback | Upkeep),
+        "Group" | "RemovedName" => matches!(origin, Rollback | Upkeep),
         "LocalPath" => matches!(origin, Rollback | Upkeep | Reload | Start),
         "Hook" => matches!(origin, Start | Upkeep),
         // Without a tunnel, only a file can leave a connection out by mistake.

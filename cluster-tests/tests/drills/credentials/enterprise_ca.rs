@@ -6,7 +6,7 @@ use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::Auth;
 use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::invariant::{has_nothing, refused};
+use evergate_cluster_tests::invariant::{Invariant, has_nothing, refused};
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::ocsp::name_responder;
 use evergate_cluster_tests::pki::{Certificate, Key, Pki};
@@ -18,6 +18,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 const G: &str = "g1";
 
@@ -99,6 +100,14 @@ fn answer(files: &Files, stream: TcpStream) -> Result<()> {
         .write_all(&[head.as_bytes(), &body].concat())?)
 }
 
+fn start(pki: &Pki, peer: &Certificate) -> Result<Trio> {
+    let own = pki.issue("gw.test", Key::P256)?;
+    Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
+        c.local_auth = Auth::pubkey(peer.clone());
+        c.remote_auth = Auth::pubkey(own.clone());
+    })
+}
+
 /// Kills the owner, and starts it again. Returns its successor.
 fn take_over(trio: &mut Trio) -> Result<usize> {
     let owner = trio.active(G)?;
@@ -133,11 +142,7 @@ fn is_refused(trio: &Trio) -> Result<()> {
 fn outlasts_the_server(name_source: fn(&mut CertificateParams), lists: usize) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let peer = pki.issue_with("peer1.test", Key::P256, name_source)?;
-    let own = pki.issue("gw.test", Key::P256)?;
-    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
-        c.local_auth = Auth::pubkey(peer.clone());
-        c.remote_auth = Auth::pubkey(own.clone());
-    })?;
+    let mut trio = start(&pki, &peer)?;
     let server = Server::start(&trio, &pki, &peer)?;
     trio.up(G)?;
     until(secs(60), "every member has the CRLs", || {
@@ -185,7 +190,31 @@ fn a_delta_crl_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
     outlasts_the_server(name_crl, 2)
 }
 
-#[drill]
+#[drill(finds("status", Invariant::Refusals))]
 fn a_responder_without_nonces_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
     outlasts_the_server(name_responder, 0)
+}
+
+#[drill(idle)]
+fn a_certificate_expires_across_a_takeover_and_a_restart_of_all() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let end = SystemTime::now() + secs(75);
+    let since_1970 = end.duration_since(UNIX_EPOCH)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, |params| {
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_1970;
+    })?;
+    let mut trio = start(&pki, &peer)?;
+    trio.up(G)?;
+    take_over(&mut trio)?;
+    restart_all(&mut trio)?;
+    until(secs(120), "the tunnel has ended", || {
+        Ok(Spis::of(&trio.peer.sas()?).ike.is_empty())
+    })?;
+    // A certificate's dates are whole seconds.
+    ensure!(SystemTime::now() + secs(1) >= end, "it has ended early");
+    let logs = trio.members.iter().map(Member::log);
+    let logs = logs.collect::<Result<String>>()?;
+    ensure!(logs.contains("has expired") && logs.contains("to reauthenticate"));
+    is_refused(&trio)?;
+    trio.finish().map(drop)
 }

@@ -10,7 +10,6 @@ use evergate_cluster_tests::{Result, secs, until};
 use rcgen::CrlDistributionPoint;
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Applies the member's own file, and returns what `ctl` says.
 fn apply(duo: &Duo, options: &[&str]) -> Result<String> {
@@ -109,27 +108,5 @@ fn a_crl_that_is_fetched_later_ends_the_tunnel() -> Result<()> {
     pki.revoke(&[&own])?;
     duo.member.ctl(&["reload"])?;
     is_ended(&duo, "was revoked")?;
-    duo.finish().map(drop)
-}
-
-#[drill(idle)]
-fn a_tunnel_ends_with_its_certificate_also_after_a_restart() -> Result<()> {
-    let pki = Pki::new("root", Key::P256)?;
-    let end = SystemTime::now() + secs(40);
-    let since_1970 = end.duration_since(UNIX_EPOCH)?;
-    let own = pki.issue_with("peer1.test", Key::P256, |p| {
-        p.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_1970;
-    })?;
-    let mut duo = super::certificates::judged(&pki, own, "ifuri", &[])?;
-    duo.peer.initiate(C1, C1)?;
-    duo.agree(1)?;
-    duo.member.kill9()?;
-    duo.member.start_again(&[])?;
-    until(secs(90), "the tunnel has ended", || {
-        Ok(duo.member.log()?.contains("has expired") && Spis::of(&duo.peer.sas()?).ike.is_empty())
-    })?;
-    // A certificate's dates are whole seconds.
-    ensure!(SystemTime::now() + secs(1) >= end, "it has ended early");
-    ensure!(duo.member.log()?.contains("to reauthenticate"));
     duo.finish().map(drop)
 }

@@ -58,9 +58,10 @@ impl<'a> Named<'a> {
             Withdrawal::Psk => Some(PolicyTable::Secrets),
             Withdrawal::Ppk => Some(PolicyTable::Ppks),
             Withdrawal::Certificate(_) => Some(PolicyTable::Authorities),
-            Withdrawal::User | Withdrawal::Device | Withdrawal::NotAdmitted => {
-                Some(PolicyTable::Users)
-            }
+            Withdrawal::User
+            | Withdrawal::Password
+            | Withdrawal::Device
+            | Withdrawal::NotAdmitted => Some(PolicyTable::Users),
             _ => None,
         };
         self.connections.contains(&loss.record.connection[..])

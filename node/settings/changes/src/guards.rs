@@ -1,7 +1,9 @@
 //! The guards of the door. A document may have only some tables, so these run on the whole policy
 //! that results.
 
-use crate::{Change, Origin, ReadState, Refused, added_faults, effects, faults, read::PIECE};
+use crate::{
+    Change, Origin, ReadState, Refused, added_faults, effects, faults, read::PIECE, removed_names,
+};
 use evergate_config::{profile_conflicts, unknown_group};
 use evergate_ike::policy::{GatewayConfig, Policy, groups_in};
 use evergate_model::UnixMillis;
@@ -45,6 +47,10 @@ pub(crate) fn check(
         Origin::Reload | Origin::Start => state.read(|state| check_groups(state, after))?,
         // These paths and groups have passed the door before.
         Origin::Rollback | Origin::Upkeep => {}
+    }
+    // A rollback is asked for to get back what was.
+    if !matches!(change.origin, Origin::Rollback | Origin::Upkeep) {
+        state.read(|state| removed_names::check(state, after))?;
     }
     check_addresses(state, before, after)?;
     let mut added = added_faults(before, after);

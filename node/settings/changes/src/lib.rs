@@ -41,6 +41,7 @@ mod hooks;
 mod owners;
 mod read;
 mod refusal;
+mod removed_names;
 #[cfg(test)]
 mod tests;
 mod users;

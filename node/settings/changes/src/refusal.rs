@@ -28,6 +28,8 @@ listed! {
         LocalPath,
         /// A group that nothing names.
         Group,
+        /// A new user who would revive the certificates of a removed one.
+        RemovedName,
         /// A fixed address of another user.
         TakenAddress,
         /// A fixed address of a server.
@@ -134,6 +136,16 @@ pub enum Refused {
         /// The group, and advice.
         problem: String,
     },
+    /// A new user has the name of a removed one, whose certificates would be admitted again.
+    #[error(
+        "user {user:?} was removed, and connection {connection:?} would admit the old certificates of that name again: revoke them, and then free the name with `ctl user forget`; nothing was changed"
+    )]
+    RemovedName {
+        /// The name of the user.
+        user: String,
+        /// The name of a connection that admits certificates.
+        connection: String,
+    },
     /// A caller names a CRL by this path.
     #[error(
         "crl_uris has {0:.200}, a path on one member: name the file in crl, which is sent and replicated; nothing was changed"
@@ -175,6 +187,7 @@ impl Refused {
             Self::NoInterface { .. } => Guard::Interface,
             Self::NoPool { .. } => Guard::Pool,
             Self::NoGroup { .. } => Guard::Group,
+            Self::RemovedName { .. } => Guard::RemovedName,
             Self::LocalPath(_) => Guard::LocalPath,
             Self::Exposed(_) => Guard::Exposure,
             Self::Algorithms(_) => Guard::Algorithms,
