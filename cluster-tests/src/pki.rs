@@ -168,7 +168,7 @@ impl Pki {
         })
     }
 
-    /// The certificate and the private key of the intermediate CA, for another program to sign with.
+    /// The intermediate CA's certificate and private key, for another program to sign with.
     pub fn issuer(&self) -> Result<[PathBuf; 2]> {
         let key = self.dir.path().join("between.key");
         std::fs::write(&key, self.between_key.serialize_pem())?;

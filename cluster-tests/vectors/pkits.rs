@@ -186,15 +186,22 @@ fn only_the_listed_paths_get_another_verdict_than_nists() {
     let policy = policy(&certificates);
     let crls = Vec::from_iter(crls.values().filter_map(|der| Crl::parse(der).ok()));
     let crls = Vec::from_iter(&crls);
+    let mut wrong = Vec::new();
     for (name, key) in &keys {
-        let verdict = format!("{:?}", verify(&policy, &crls, &certificates[name], key));
+        let verdict = match verify(&policy, &crls, &certificates[name], key) {
+            Err(error) if error.is_status_unknown() => "Err(RevocationUnknown)".to_owned(),
+            verdict => format!("{verdict:?}"),
+        };
         let name = name.trim_end_matches("EE");
         let expected = match DEVIATIONS.iter().find(|(_, names)| names.contains(&name)) {
             Some((verdict, _)) => verdict,
             None if name.starts_with("Valid") => "Ok",
             None => "Err",
         };
-        assert!(verdict.starts_with(expected), "{name}: {verdict}");
+        if !verdict.starts_with(expected) {
+            wrong.push(format!("{name}: {verdict}"));
+        }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     assert_eq!(keys.len(), 203);
 }

@@ -2,7 +2,7 @@
 //! cluster key, but it may be corrupt or from a different version.
 
 use evergate_ike::record::Record;
-use evergate_state::{DecodeError, Entry, FormatVersion, State};
+use evergate_state::{Command, DecodeError, Entry, FormatVersion, State};
 
 /// Reads bytes as a snapshot, as an entry of the log, and as a record.
 ///
@@ -43,7 +43,26 @@ pub(crate) fn survives_the_log(entry: &Entry) {
             command.encode(format, &mut bytes).expect("plain values");
         }
         let read = Entry::decode(&bytes, format);
-        let is_same = read.as_ref() == Ok(entry) || read == Err(DecodeError::NotMigrated);
+        let expected = match format {
+            FormatVersion::SECOND => in_second_format(entry),
+            _ => entry.clone(),
+        };
+        let is_same = read == Ok(expected) || read == Err(DecodeError::NotMigrated);
         assert!(is_same, "an entry is another after it was stored");
     }
+}
+
+/// An entry without those parts of its records that format 2 has no place for.
+fn in_second_format(entry: &Entry) -> Entry {
+    let mut entry = entry.clone();
+    for command in &mut entry.commands {
+        if let Command::PutSas { records, .. } = command {
+            for record in records {
+                if let Some(reduced) = record.in_second_format() {
+                    *record = reduced.into();
+                }
+            }
+        }
+    }
+    entry
 }

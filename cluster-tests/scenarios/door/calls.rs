@@ -266,17 +266,20 @@ fn every_call_refuses_every_bad_change() -> Result<()> {
             .iter()
             .filter(|bad| !matches!(bad.guard, "Group" | "Ambiguity"));
         let good = parsed(&present(member)).policy;
-        let first = member.status()?.policy_version + 1;
-        let versions = stored.clone().map(|change| with_entry(&good, change));
-        member.store_unguarded(versions.chain([good.clone()]).collect())?;
-        for (version, change) in (first..).zip(stored) {
-            let request = RollBackConfigRequest {
-                version: Some(version),
-                force: true,
-                ..RollBackConfigRequest::default()
-            };
-            let rolled_back = member.call(async |api| api.roll_back_config(request).await);
-            refused(rolled_back, change.verdict).context(change.guard)?;
+        // The history has room for only some of them.
+        for batch in Vec::from_iter(stored).chunks(8) {
+            let first = member.status()?.policy_version + 1;
+            let versions = batch.iter().map(|change| with_entry(&good, change));
+            member.store_unguarded(versions.chain([good.clone()]).collect())?;
+            for (version, change) in (first..).zip(batch) {
+                let request = RollBackConfigRequest {
+                    version: Some(version),
+                    force: true,
+                    ..RollBackConfigRequest::default()
+                };
+                let rolled_back = member.call(async |api| api.roll_back_config(request).await);
+                refused(rolled_back, change.verdict).context(change.guard)?;
+            }
         }
 
         let erin = AddUserRequest {

@@ -593,7 +593,7 @@ spec:
                     description: "The RADIUS server group of `\"eap-radius\"`. Default: the only group."
                     type: string
                   revocation:
-                    description: "Policy for checking revocations. Leaving the key out is a warning if a CA has `crl_uris` or `ocsp_uris` but no `crl`. Default: \"relaxed\"."
+                    description: "Policy for checking revocations. A connection that is in force with `\"relaxed\"` keeps it while the key is left out. Default: \"ifuri\"."
                     enum:
                     - strict
                     - ifuri
@@ -616,7 +616,7 @@ spec:
                     type: array
                 type: object
               remoteAddrs:
-                description: "The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we initiate, single addresses are tried in order, followed by those that the names resolve to; names are resolved on every attempt. If the list contains a name, peers may connect from anywhere. Default: any."
+                description: "The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we initiate, single addresses are tried in order, followed by those that the names resolve to; names are resolved on every attempt. If the list contains a name, peers may connect from anywhere, and the name chooses among connections. Default: any."
                 items:
                   type: string
                 type: array
@@ -818,13 +818,17 @@ spec:
                 - name
                 type: object
               crlUris:
-                description: "CRL locations for this or other CAs, in addition to those in certificates: `\"http://…\"`. Only the own file of a standalone member may also name `\"file:/…\"`; a cluster refuses that, since a path is not replicated. Of several CRLs in one file only the first is read."
+                description: >-
+                  CRL locations for this or other CAs, in addition to those in certificates, by
+                  HTTP or HTTPS. Only the own file of a standalone member may also name `"file:/…"`;
+                  a cluster refuses that, since a path is not replicated. Each location has one
+                  CRL.
                 items:
                   type: string
                 type: array
               ocspUris:
                 description: >-
-                  OCSP responders (`"http://…"`) for certificates issued by this CA. They are
+                  OCSP responders, by HTTP or HTTPS, for certificates issued by this CA. They are
                   queried before those listed in certificates.
                 items:
                   type: string

@@ -191,6 +191,23 @@ fn a_delta_crl_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
 }
 
 #[drill(finds("status", Invariant::Refusals))]
+fn a_successor_refuses_whom_the_owner_has_refused() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, name_responder)?;
+    let mut trio = start(&pki, &peer)?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    trio.up(G)?;
+    trio.peer.terminate(C1)?;
+    server.publish(": >ca.index; revoke ca peer", 3)?;
+    trio.members[trio.active(G)?].ctl(&["reload"])?;
+    is_refused(&trio)?;
+    server.fail()?;
+    take_over(&mut trio)?;
+    is_refused(&trio)?;
+    trio.finish().map(drop)
+}
+
+#[drill]
 fn a_responder_without_nonces_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
     outlasts_the_server(name_responder, 0)
 }
@@ -207,14 +224,14 @@ fn a_certificate_expires_across_a_takeover_and_a_restart_of_all() -> Result<()> 
     trio.up(G)?;
     take_over(&mut trio)?;
     restart_all(&mut trio)?;
+    let logs = || -> Result<String> { trio.members.iter().map(Member::log).collect() };
+    // The peer also has no SA for a moment whenever it reauthenticates.
     until(secs(120), "the tunnel has ended", || {
-        Ok(Spis::of(&trio.peer.sas()?).ike.is_empty())
+        Ok(logs()?.contains("has expired") && Spis::of(&trio.peer.sas()?).ike.is_empty())
     })?;
     // A certificate's dates are whole seconds.
     ensure!(SystemTime::now() + secs(1) >= end, "it has ended early");
-    let logs = trio.members.iter().map(Member::log);
-    let logs = logs.collect::<Result<String>>()?;
-    ensure!(logs.contains("has expired") && logs.contains("to reauthenticate"));
+    ensure!(logs()?.contains("to reauthenticate"));
     is_refused(&trio)?;
     trio.finish().map(drop)
 }

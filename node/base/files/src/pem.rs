@@ -127,6 +127,10 @@ fn of_pem(text: &str, is_utf16: bool) -> Result<Vec<Part>, ContentError> {
         }
     }
     check_between(text, done, text.len(), is_utf16)?;
+    let tail = text[done..].trim();
+    if !tail.is_empty() && BEGIN.starts_with(tail) {
+        return Err(Fault::NoEnd.at(Some(line_at(text, text.trim_end().len()))));
+    }
     Ok(all)
 }
 
@@ -134,8 +138,10 @@ fn part(label: &str, body: &str, line: usize) -> Result<Part, Fault> {
     let (cipher, body) = match body.split_once("DEK-Info:") {
         Some((_, rest)) => {
             let rest = rest.trim_start();
-            let end = rest.find(|c: char| c.is_whitespace() || c == '\\');
-            let (cipher, body) = rest.split_at(end.ok_or(Fault::Base64)?);
+            // The IV has one block of the cipher, and no line end need follow it.
+            let iv_digits = if rest.starts_with("DES") { 16 } else { 32 };
+            let end = rest.find(',').ok_or(Fault::Base64)? + 1 + iv_digits;
+            let (cipher, body) = rest.split_at_checked(end).ok_or(Fault::Base64)?;
             (Some(cipher), body)
         }
         None => (None, body),
@@ -176,10 +182,11 @@ fn is_binary(c: char) -> bool {
 fn check_between(text: &str, from: usize, to: usize, is_utf16: bool) -> Result<(), ContentError> {
     // Bytes in another encoding become Asian letters and symbols if they are read as UTF-16.
     let is_foreign = |c| is_binary(c) || (is_utf16 && c >= '\u{2000}' && c != '\u{feff}');
-    let is_base64 = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/');
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=');
     let mut at = from;
     // Programs in C may write the end of their string.
-    for line in text[from..to].trim_end_matches('\0').split_inclusive('\n') {
+    let between = &text[from..to];
+    for line in (between.strip_suffix('\0').unwrap_or(between)).split_inclusive('\n') {
         let word = line.trim();
         // In Base64, DER of more than 127 bytes begins with these letters.
         let is_body = word.starts_with("MI") && word.len() >= 60 && word.chars().all(is_base64);

@@ -31,7 +31,12 @@ pub fn secret_line(file: &[u8]) -> Result<SecretLine, ContentError> {
     }
     let unquote = |mark: char| trimmed.strip_circumfix(mark, mark);
     let unquoted = unquote('"').or_else(|| unquote('\''));
+    let is_pasted = trimmed.starts_with(['“', '„', '‘', '«'])
+        || trimmed.contains(['\u{200b}', '\u{200e}', '\u{2060}', '\u{feff}']);
     let remark = match unquoted {
+        _ if is_pasted => Some(
+            "has typographic quotation marks or an invisible character, which are part of the secret",
+        ),
         Some(_) => Some("has quotation marks around it, which are not taken as part of the secret"),
         None if trimmed != line => {
             Some("begins or ends with a blank, which is not taken as part of the secret")
@@ -54,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_secret_is_read_as_it_was_meant() {
-        let cases: [(&[u8], &str, &str); 8] = [
+        let cases: [(&[u8], &str, &str); 10] = [
             (b"two words", "two words", ""),
             (b"\xef\xbb\xbfgeheim\r\n\r\n", "geheim", ""),
             (&utf16("grün\n"), "grün", ""),
@@ -63,6 +68,8 @@ mod tests {
             (b"\"geheim\" \r\n", "geheim", "quotation marks"),
             (b"' geheim '", " geheim ", "quotation marks"),
             (b"\"", "\"", ""),
+            ("“geheim”".as_bytes(), "“geheim”", "typographic"),
+            ("ge\u{200b}heim".as_bytes(), "ge\u{200b}heim", "invisible"),
         ];
         for (file, meant, part) in cases {
             let line = secret_line(file).unwrap();

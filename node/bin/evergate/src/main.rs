@@ -18,7 +18,7 @@ use evergate_process::{
     exit::finish,
 };
 use evergate_setup as setup;
-use std::process::ExitCode;
+use std::{env, ffi::OsString, process::ExitCode};
 
 /// A clustered IKEv2/IPsec gateway.
 #[derive(Debug, Parser)]
@@ -66,6 +66,13 @@ enum CliCommand {
 }
 
 fn main() -> ExitCode {
+    // Errors quote arguments, and so does the audit log.
+    let has_key = |argument: OsString| argument.to_string_lossy().contains("PRIVATE KEY-----");
+    if env::args_os().any(has_key) {
+        return finish(Err(anyhow::anyhow!(
+            "an argument has a private key in it, expected the path of its file"
+        )));
+    }
     let line = Cli::command().mut_subcommand("ctl", ctl::group_by_task);
     let cli = Cli::from_arg_matches(&line.get_matches()).unwrap_or_else(|error| error.exit());
     match cli.command {

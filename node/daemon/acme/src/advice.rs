@@ -189,7 +189,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_advice_is_one_time_in_the_window_and_the_pause_is_bounded() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut ca = CertificateParams::default();
         ca.key_identifier_method = KeyIdMethod::PreSpecified(vec![1, 2, 3]);
         let mut own = CertificateParams::default();

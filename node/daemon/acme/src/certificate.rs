@@ -128,11 +128,12 @@ mod tests {
         let other_names = policy("'other.example'").acme.remove(0);
         let other_key = Secret::new(KeyPair::generate().unwrap().serialize_der());
         for (refused, expected) in [
-            (issued(&wanted, "<html>", key.clone()), "sent none"),
+            (issued(&wanted, "<html>", key.clone()), "PEM"),
             (issued(&wanted, &pem, other_key), "another key"),
             (issued(&other_names, &pem, key.clone()), "does not name"),
         ] {
-            assert!(refused.unwrap_err().to_string().contains(expected));
+            let said = refused.unwrap_err().to_string();
+            assert!(said.contains(expected), "{said}");
         }
 
         let good = issued(&wanted, &pem, key).unwrap();

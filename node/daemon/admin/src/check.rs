@@ -138,10 +138,7 @@ pub fn wrong_credentials(cluster: &ClusterConfig, name: &str) -> Option<String> 
     if (cluster.ca_key.is_some() && is_out_of_date) || is_issued_at_start(cluster, name) {
         return None;
     }
-    Some(format!(
-        "{} cannot be used: {wrong}",
-        cluster.cert.display()
-    ))
+    Some(reload::describe(cluster, &wrong))
 }
 
 #[cfg(test)]

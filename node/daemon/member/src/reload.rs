@@ -70,8 +70,19 @@ pub fn credentials_for_start(config: &ClusterConfig, name: &str) -> anyhow::Resu
     match credentials.check(name, config.arbiters.contains(name)) {
         // The clock may not be set yet, and a renewed certificate needs no restart.
         Ok(()) | Err(TlsError::OutOfDate(_)) => Ok(credentials),
-        Err(wrong) => anyhow::bail!("{} cannot be used: {wrong}", config.cert.display()),
+        Err(wrong) => anyhow::bail!(describe(config, &wrong)),
     }
+}
+
+/// Describes a fault of the member's TLS credentials, with the file that has it.
+pub fn describe(config: &ClusterConfig, wrong: &TlsError) -> String {
+    let file = match wrong {
+        TlsError::Unreadable("authority", _) => &config.ca,
+        TlsError::Unreadable("key", _) => &config.key,
+        TlsError::Unreadable("crl", _) => config.crl.as_ref().unwrap_or(&config.cert),
+        _ => &config.cert,
+    };
+    format!("{} cannot be used: {wrong}", file.display())
 }
 
 /// A file's inode, modification time and length, which change when it is replaced or written.

@@ -123,16 +123,15 @@ impl State {
     /// Removes a token, and all tokens and sessions created with it, directly or indirectly.
     pub(crate) fn revoke_api_token(&mut self, name: &str) -> Result<Outcome, Refusal> {
         let unknown = || Refusal::UnknownApiToken(name.to_owned());
-        let digest = self.body.api_tokens.get(name).ok_or_else(unknown)?.digest;
-        self.remove_api_tokens(digest);
+        let revoked = self.body.api_tokens.remove(name).ok_or_else(unknown)?;
+        self.end_descendants(revoked.digest);
         self.end_orphans(None);
         Ok(Outcome::Applied)
     }
 
-    /// Removes the API token with this digest, if there is one, with its descendants and sessions.
-    pub(crate) fn remove_api_tokens(&mut self, first: [u8; 32]) {
+    /// Removes the API tokens and sessions that descend from the token with this digest.
+    pub(crate) fn end_descendants(&mut self, first: [u8; 32]) {
         let tokens = &mut self.body.api_tokens;
-        tokens.retain(|_, token| token.digest != first);
         let mut revoked = vec![first];
         while let Some(parent) = revoked.pop() {
             self.body.console.end_with_token(parent);

@@ -73,7 +73,8 @@ impl State {
                 return;
             };
             self.body.makers.remove(&orphan);
-            self.remove_api_tokens(orphan);
+            (self.body.api_tokens).retain(|_, token| token.digest != orphan);
+            self.end_descendants(orphan);
             self.body.enrolments.pending.retain(|_, enrolment| {
                 !matches!(enrolment.stage, EnrolmentStage::Invited { digest, .. } if digest == orphan)
             });

@@ -118,7 +118,8 @@ impl ClusterKey {
         file.take(MAX_FILE as u64)
             .read_to_end(&mut text)
             .map_err(at(path))?;
-        let lines = (1..).zip(text.split(|c| *c == b'\n').map(<[u8]>::trim_ascii));
+        let text = evergate_files::lossy_text(&text);
+        let lines = (1..).zip(text.lines().map(|line| line.trim().as_bytes()));
         let lines = lines.filter(|(_, text)| !text.is_empty());
         let keys = lines.map(|(line, text)| {
             parse(text)

@@ -55,8 +55,8 @@ pub enum PrivateKeyError {
     WrongPassphrase,
     /// Decryption failed with a passphrase that is not text.
     #[error(
-        "the passphrase is wrong: one that begins with 0x or 0s is decoded, so write such a text \
-         in hexadecimal"
+        "the passphrase is wrong, and is not text in UTF-8: one that begins with 0x or 0s is \
+         decoded, so write such a text in hexadecimal"
     )]
     DecodedPassphrase,
     /// A PKCS #12 file cannot be opened, whatever the passphrase.

@@ -20,7 +20,11 @@ pub(crate) fn decode(bytes: &[u8]) -> (Secret, Option<&'static str>) {
                 Some("has several lines, which together are the secret"),
             );
         }
-        _ => return (raw(), None),
+        _ => {
+            let remark =
+                "looks like text that is damaged or not in UTF-8; its bytes are the secret";
+            return (raw(), looks_like_text(bytes).then_some(remark));
+        }
     };
     match parse_secret(&line.text) {
         Ok(secret) => (secret, line.remark),
@@ -30,6 +34,12 @@ pub(crate) fn decode(bytes: &[u8]) -> (Secret, Option<&'static str>) {
             (Secret::new(line.text.as_bytes().to_vec()), Some(remark))
         }
     }
+}
+
+/// Whether more bytes are those of ASCII, also in UTF-16, than a random key would have.
+fn looks_like_text(bytes: &[u8]) -> bool {
+    let is_plain = |byte: &&u8| byte.is_ascii_graphic() || b" \r\n\0".contains(byte);
+    4 * bytes.iter().filter(is_plain).count() >= 3 * bytes.len()
 }
 
 /// Tells text in UTF-16 from a random key that happens to begin like it.
@@ -57,7 +67,7 @@ mod tests {
 
     #[test]
     fn text_is_read_as_it_was_meant_and_other_bytes_as_they_are() {
-        let cases: [(&[u8], &[u8], &str); 15] = [
+        let cases: [(&[u8], &[u8], &str); 17] = [
             (b"geheim", b"geheim", ""),
             (b"geheim\n\n", b"geheim", ""),
             (b"\xef\xbb\xbfgeheim\r\n", b"geheim", ""),
@@ -70,6 +80,8 @@ mod tests {
             (b"0xgeheim", b"0xgeheim", "used as text"),
             (b"\xff\x01 \r\n", b"\xff\x01 \r", ""),
             (b"'\x01'", b"'\x01'", ""),
+            (b"gr\xfcner Tee", b"gr\xfcner Tee", "not in UTF-8"),
+            (b"k\0e\0y\0", b"k\0e\0y\0", "not in UTF-8"),
             (b"one\ntwo\n", b"one\ntwo", "several lines"),
             (b"\xff\xfek\0e\0y\0\r\0\n\0", b"key", ""),
             (b"\xff\xfe\x93\x51\x07\x7a", b"\xff\xfe\x93\x51\x07\x7a", ""),

@@ -24,6 +24,9 @@ pub enum AuthorityError {
     /// A certificate and a key are not those of one root CA.
     #[error("expected the certificate of a root CA, and the private key of that certificate")]
     NoRoot,
+    /// The key beside a CA's certificate is another CA's.
+    #[error("the CA's private key does not belong to the CA's certificate")]
+    OtherKey,
     /// The CA's name constraints exclude a host name.
     #[error(
         "the CA is limited to {permitted}, and cannot certify {name}: another domain needs a new CA"

@@ -11,11 +11,11 @@ use crate::{
     x509::{self, AUTHORITY_DAYS},
 };
 use evergate_files::pem::encode;
-use evergate_ike::certificate::Certificate;
+use evergate_ike::{certificate::Certificate, signature::is_same_key};
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
-    SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use std::{fmt, io, path::Path, time::Duration};
 use time::OffsetDateTime;
@@ -78,10 +78,12 @@ impl PemPair {
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, AuthorityError> {
         let certificate = evergate_files::certificate(self.certificate.as_bytes())?;
-        Ok(Issuer::from_ca_cert_der(
-            &certificate,
-            key_pair(self.key.as_bytes())?,
-        )?)
+        let key = key_pair(self.key.as_bytes())?;
+        let spki = Certificate::parse(&certificate)?.spki;
+        if !is_same_key(&spki, &key.subject_public_key_info()) {
+            return Err(AuthorityError::OtherKey);
+        }
+        Ok(Issuer::from_ca_cert_der(&certificate, key)?)
     }
 }
 
@@ -343,6 +345,17 @@ mod tests {
         }
         assert!(matches!(init(&dir), Err(AuthorityError::File(_))));
         assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));
+    }
+
+    #[test]
+    fn nothing_is_signed_with_the_key_of_another_ca() {
+        let mixed = PemPair {
+            key: authority().unwrap().key,
+            ..authority().unwrap()
+        };
+        assert!(matches!(issue(&mixed, "m1"), Err(AuthorityError::OtherKey)));
+        let list = extend_list(&mixed, None, &[]);
+        assert!(matches!(list, Err(AuthorityError::OtherKey)));
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) enum ConsoleCommand {
     Link(LinkArgs),
     /// List the sessions and the unused links
     Sessions,
-    /// End a person's sessions, links and tokens, and those of the people whom that person has invited
+    /// End a person's sessions, links and tokens, and those of the people whom they have invited
     Revoke {
         /// The person, or the token that has signed in
         name: String,

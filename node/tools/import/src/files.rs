@@ -39,7 +39,13 @@ impl Files {
             return Err(SourceLocation::new(path, 0).error(problem));
         };
         self.bytes_left.set(left);
-        Ok(evergate_files::lossy_text(&bytes).to_string())
+        // Files that were joined have their byte order marks in the middle.
+        let text = evergate_files::lossy_text(&bytes).replace('\u{feff}', "");
+        if text.trim_end().contains('\r') && !text.contains('\n') {
+            let problem = "the lines end in CR alone, expected LF or CR LF";
+            return Err(SourceLocation::new(path, 1).error(problem));
+        }
+        Ok(text)
     }
 
     /// The file that `name` means, if relative names start from `directory`.

@@ -37,9 +37,19 @@ pub(crate) fn read_groups(
     for section in &written.sections {
         if groups.contains(&section.name.as_str()) {
             root.sections.push(resolver.merge(section, &[section], 0)?);
+        } else if let Some(meant) = groups.iter().find(|g| is_misspelt(&section.name, g)) {
+            let problem = format!("expected {meant:?}, found {:?}", section.name);
+            return Err(section.origin.error(problem));
         }
     }
     Ok(root)
+}
+
+/// Whether a name differs from that of a group only in case or in characters that do not show. The
+/// section would be taken for a template, and all in it would be lost.
+fn is_misspelt(name: &str, group: &str) -> bool {
+    let visible = name.chars().filter(char::is_ascii_graphic);
+    visible.collect::<String>().eq_ignore_ascii_case(group)
 }
 
 fn parse_file(

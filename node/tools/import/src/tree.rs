@@ -34,6 +34,13 @@ impl Setting {
         }
     }
 
+    /// The key in the words of the source, unless it may be the last line of a secret in Base64.
+    fn safe_name(&self) -> &str {
+        let is_padding = self.value.chars().all(|c| c == '=');
+        let key = self.cited.split(' ').next().unwrap_or_default();
+        if is_padding { "a setting" } else { key }
+    }
+
     /// A note that quotes the setting. Not for secrets.
     pub(crate) fn note(&self, kind: NoteKind, why: &str) -> Note {
         self.origin.note(kind, format!("{}: {why}", self.cited))
@@ -158,7 +165,7 @@ impl Section {
         let group = self.sections.remove(at);
         self.notes.extend(group.notes);
         for stray in group.settings {
-            let text = format!("{}: {name} holds sections, not settings", stray.key);
+            let text = format!("{}: {name} holds sections, not settings", stray.safe_name());
             self.notes.push(stray.origin.note(NoteKind::Changed, text));
         }
         group.sections
@@ -194,8 +201,7 @@ impl Section {
                 Some((false, (_, kind, why))) => self.notes.push(setting.note(kind, why)),
                 None => {
                     // The value is not quoted: a misspelt key may hold a secret.
-                    let key = setting.cited.split(' ').next().unwrap_or_default();
-                    let text = format!("{key}: {reason}");
+                    let text = format!("{}: {reason}", setting.safe_name());
                     self.notes.push(setting.origin.note(otherwise, text));
                 }
             }

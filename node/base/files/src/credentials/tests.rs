@@ -184,9 +184,21 @@ fn a_file_of_another_kind_is_named() {
 fn a_file_that_is_cut_off_in_its_last_part_is_refused() {
     let it = sample();
     let file = format!("{}{}", it.certificate, it.key).replace('\n', " ");
-    let has_begun = it.certificate.len() + "-----BEGIN ".len();
+    let has_begun = it.certificate.len() + 1;
     for end in has_begun..file.trim_end().len() {
         let error = certificates(&file.as_bytes()[..end]).unwrap_err();
         assert_eq!(error, Fault::NoEnd.at(Some(1)));
+    }
+}
+
+#[test]
+fn what_follows_the_last_part_is_not_dropped_if_it_may_be_another() {
+    let it = sample();
+    for (tail, fault) in [
+        (format!("MI{}==\n", "A".repeat(600)), Fault::NoBegin),
+        ("\0".repeat(600), Fault::Mixed),
+    ] {
+        let file = format!("{}{tail}", it.certificate);
+        assert_eq!(certificates(file.as_bytes()).unwrap_err().fault, fault);
     }
 }

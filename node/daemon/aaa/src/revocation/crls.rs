@@ -176,7 +176,7 @@ impl CrlCache {
         let next = crl.next_update();
         let failure = next.filter(|next| *next < now).map(|next| {
             let hours = now.since(next).as_secs() / 3600;
-            format!("the CRL at {uri} expired {hours} hours ago, and there is no newer one")
+            format!("the CRL at {uri} expired {hours} h ago, and there is no newer one")
         });
         self.change(uri, |place| place.failure = failure.map(|text| (text, now)));
         (cached.crl, cached.hash) = (Some(crl), hash);

@@ -39,7 +39,7 @@ pub(super) async fn findings(
         Some(Connection { name, .. }) => (
             Severity::Error,
             format!(
-                "{what}: connection {name:?} refuses peers whose last status has ended, under \"ifuri\" after {} hours",
+                "{what}: connection {name:?} refuses peers that have had no status, and the others when theirs has ended, under \"ifuri\" {} hours after that",
                 STATUS_GRACE.as_secs() / 3600
             ),
         ),

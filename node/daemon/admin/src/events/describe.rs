@@ -116,7 +116,7 @@ fn sentence(reason: CloseReason) -> &'static str {
         CloseReason::PeerLostState => "the peer proved that it has lost the SA",
         CloseReason::Rekeyed => "a rekey replaced the SA",
         CloseReason::Childless => "the SA was left without a Child SA",
-        CloseReason::Withdrawn => "the policy no longer admits the SA",
+        CloseReason::Withdrawn => "its credential has ended, or the policy no longer admits the SA",
         CloseReason::Evicted => "the user has connected more devices than max_devices allows",
         CloseReason::Displaced => "the peer authenticated again with a new IKE SA",
         CloseReason::Reauthenticated => "we authenticated again with a new IKE SA",

@@ -1,7 +1,7 @@
 //! Ends the SAs that have lost their access (invariant 11). All SAs are [checked](Judge) when the
-//! service starts. A change of the policy, a user, a CRL or a certificate's status has those checked
-//! that it can affect. Each record is also checked when it changes, since a login may complete
-//! after the change that would have refused it.
+//! service starts. A change of the policy, a user, a CRL or a certificate's status has those
+//! checked that it can affect. Each record is also checked when it changes, since a login may
+//! complete after the change that would have refused it.
 
 use crate::service::{GatewayService, authenticator::FetchedCrls, mailbox::WorkerMessage};
 use evergate_catalog::log;

@@ -134,7 +134,7 @@ pub enum CertificateError {
     #[error("the certificate or an issuer was revoked")]
     Revoked,
     /// The revocation status is unknown, and the policy requires it.
-    #[error("the revocation status is unknown")]
+    #[error("the revocation status is unknown; `ctl doctor` names the cause")]
     RevocationUnknown,
     /// The same, and the issuer names no place for the status that we can ask.
     #[error(

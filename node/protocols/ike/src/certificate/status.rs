@@ -6,8 +6,8 @@ use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 evergate_catalog::limits! {
-    /// Good certificates whose status the cluster keeps, and revoked ones likewise. One for each IKE
-    /// SA of a large cluster.
+    /// Good certificates whose status the cluster keeps, and revoked ones likewise. One for each
+    /// IKE SA of a large cluster.
     const MAX_STATUSES: usize = 100_000;
 }
 

@@ -2,9 +2,10 @@
 //! credentials that it has [proved](Proof) (invariant 11).
 //!
 //! The rules are those of IKE_AUTH, with these exceptions, for which a tunnel that works is not
-//! ended (invariant 10): our own identity and credentials, the proposals of the SA's connection, and
-//! an unknown revocation status. The algorithm profile is no exception. The end of a certificate's
-//! validity is not judged either: it is a [deadline](crate::record::Basis) from the login on.
+//! ended (invariant 10): our own identity and credentials, the proposals of the SA's connection,
+//! and an unknown revocation status. The algorithm profile is no exception. The end of a
+//! certificate's validity is not judged either: the login makes it a
+//! [deadline](crate::record::Basis).
 
 use super::{
     auth::{allows, own_id::own_identity, ppk, transcript},

@@ -78,8 +78,8 @@ pub(super) fn losses(
     all
 }
 
-/// Warns of the peers among these SAs whose next login a stricter `revocation` would refuse. Their
-/// tunnels stay, so they are no losses.
+/// Warns of the peers among these SAs whose next login would be refused, by a stricter `revocation`
+/// or without a CRL's address. Their tunnels stay, so they are no losses.
 pub(super) fn without_status(
     (before, after): (&Policy, &Policy),
     sas: &[Arc<Record>],
@@ -93,8 +93,9 @@ pub(super) fn without_status(
             .flat_map(Connection::remote_auths);
         Vec::from_iter(rounds.map(RemoteAuth::revocation))
     };
+    let loses_source = (before.crl_uris()).any(|uri| after.crl_uris().all(|kept| kept != uri));
     let is_refused = |sa: &&Arc<Record>| {
-        demands(before, &sa.connection) != demands(after, &sa.connection)
+        (loses_source || demands(before, &sa.connection) != demands(after, &sa.connection))
             && sa.lacks_status(after, crls, now)
     };
     let peers = sas
@@ -104,8 +105,8 @@ pub(super) fn without_status(
     let peers = BTreeSet::from_iter(peers.map(|(_, peer)| peer.to_string()));
     (!peers.is_empty()).then(|| {
         format!(
-            "warning: the next login is refused for {}: the revocation status is unknown; add the \
-             CRL's address to crl_uris of the authority. Tunnels that are up stay",
+            "warning: the next login is refused for {}: the revocation status is unknown; see \
+             `ctl doctor`, or add the CRL's address to crl_uris of the authority. Tunnels that are up stay",
             super::listed(&peers, MAX_LOSSES).1
         )
     })

@@ -116,8 +116,14 @@ impl Value for PathBuf {
     }
 
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
-        let path = node.get_ref().as_str().map(Self::from);
-        path.or_else(|| reader.mismatch(node, "a path"))
+        match node.get_ref().as_str() {
+            // Messages quote paths, and this may be a private key.
+            Some(text) if text.contains("-----BEGIN") || text.contains('\n') => {
+                reader.mismatch(node, "the path of a file, not its contents")
+            }
+            Some(text) => Some(Self::from(text)),
+            None => reader.mismatch(node, "a path"),
+        }
     }
 
     fn write(&self, _: Defaults) -> Option<toml::Value> {

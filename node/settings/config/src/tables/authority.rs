@@ -167,7 +167,9 @@ impl Validator<'_> {
             }
             Ok(crl) if authorities.iter().any(|a| crl.is_signed_by(&a.spki)) => {
                 // A file that is applied again must not differ from what is stored of it.
-                let is_plain = Crl::parse(&bytes).is_ok_and(|as_it_is| as_it_is == crl);
+                // A key that was joined to the CRL must not be stored with it.
+                let is_plain = Crl::parse(&bytes).is_ok_and(|as_it_is| as_it_is == crl)
+                    && evergate_files::pem::parts(&bytes).is_ok_and(|all| all.len() == 1);
                 let stored = if is_plain { bytes } else { crl.der().to_vec() };
                 return Some(RevocationList(crl, Arc::new(stored)));
             }
@@ -226,29 +228,39 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn a_file_with_several_lists_is_refused() {
+    fn a_file_with_several_lists_is_refused_and_a_key_beside_one_is_not_stored() {
         let mut root = CertificateParams::default();
         let key = KeyPair::generate().unwrap();
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(2030, 1, 1),
-            next_update: date_time_ymd(2031, 1, 1),
-            crl_number: 1_u64.into(),
-            issuing_distribution_point: None,
-            revoked_certs: Vec::new(),
-            key_identifier_method: KeyIdMethod::Sha256,
+        let list = |number: u64| {
+            let list = CertificateRevocationListParams {
+                this_update: date_time_ymd(2030, 1, 1),
+                next_update: date_time_ymd(2031, 1, 1),
+                crl_number: number.into(),
+                issuing_distribution_point: None,
+                revoked_certs: Vec::new(),
+                key_identifier_method: KeyIdMethod::Sha256,
+            };
+            let list = list.signed_by(&Issuer::from_params(&root, &key));
+            list.unwrap().pem().unwrap()
         };
-        let list = list.signed_by(&Issuer::from_params(&root, &key)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let certificate = root.self_signed(&key).unwrap().pem();
         fs::write(dir.path().join("ca.pem"), certificate).unwrap();
-        let parse = |lists: usize| {
-            fs::write(dir.path().join("ca.crl"), list.pem().unwrap().repeat(lists)).unwrap();
+        let parse = |lists: u64| {
+            let file: String = (0..lists).map(list).collect();
+            fs::write(dir.path().join("ca.crl"), file).unwrap();
             let text = "[authorities.a]\ncacert = 'ca.pem'\ncrl = 'ca.crl'";
             crate::parse(text, dir.path())
         };
         assert!(parse(1).unwrap().policy.authorities[0].crl.is_some());
         assert!(parse(2).unwrap_err()[0].message.contains("several"));
+
+        fs::write(dir.path().join("ca.crl"), list(1) + &key.serialize_pem()).unwrap();
+        let text = "[authorities.a]\ncacert = 'ca.pem'\ncrl = 'ca.crl'";
+        let policy = crate::parse(text, dir.path()).unwrap().policy;
+        let stored = policy.authorities[0].crl.as_ref().unwrap();
+        assert!(!String::from_utf8_lossy(stored).contains("PRIVATE KEY"));
     }
 
     /// A directory with `ca.pem`, and a document whose authority has these CRL locations.

@@ -352,3 +352,21 @@ fn per_cpu_sas_are_kept_without_ports_of_their_own() {
         assert_eq!(is_noted, value == "encap", "{}", done.import.policy);
     }
 }
+
+#[test]
+fn no_source_is_lost_in_silence_and_no_line_of_a_key_is_quoted() {
+    let host = Host::new(Some(Format::Swanctl));
+    for (text, problem) in [
+        ("# nothing\n", "has no connections"),
+        ("Connections {\n}\n", "expected \"connections\""),
+        ("connections\u{a0}{\n}\n", "expected \"connections\""),
+        ("# old\rconnections {\r}\r", "CR alone"),
+    ] {
+        assert!(host.error(text).contains(problem), "{text}");
+    }
+    let joined = "pools {\n}\n\u{feff}secrets {\n ike {\n secret = hunter2\n }\n}\n";
+    assert_eq!(host.import(joined).policy.secrets.len(), 1);
+    let wrapped = "secrets {\n ike {\n secret = 0sQUJD\nTr0ub4dorA==\n }\n}\n";
+    let policy = host.try_import(wrapped).unwrap().policy;
+    assert!(policy.contains("a setting: not known") && !policy.contains("Tr0ub"));
+}

@@ -272,6 +272,8 @@ fn another_chain_holds_where_one_was_revoked() {
     let crossed = second.certifies(&between, |p| p.crl_distribution_points = vec![named("2")]);
     let peer = between.issue(KeyKind::P256, &["peer.test"]);
     let mut case = Case::new(peer, "peer.test", &[&between, &crossed], &[&first, &second]);
+    let remote = &mut case.policy.connections[0].auth.remote;
+    *remote.revocation_mut().unwrap() = RevocationPolicy::Relaxed;
     let places = |case: &Case| {
         let lists: Vec<&Crl> = case.crls.iter().flatten().collect();
         let known = RevocationData {

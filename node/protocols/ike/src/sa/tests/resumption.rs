@@ -371,7 +371,9 @@ fn a_ticket_ends_with_the_certificate() {
     let not_after = held(&mut pair).session.basis.not_after;
     pair.b.tickets.calendar = not_after.unwrap() + HOUR;
     pair.start();
-    is_refused(&mut pair, TicketError::Expired);
+    deliver(&mut pair, 1);
+    assert_eq!(pair.b.refusals, [Failure::Ticket(TicketError::Expired)]);
+    assert!(pair.b.committed.is_empty());
 }
 
 #[test]
