@@ -199,7 +199,8 @@ fn a_successor_refuses_whom_the_owner_has_refused() -> Result<()> {
     trio.up(G)?;
     trio.peer.terminate(C1)?;
     server.publish(": >ca.index; revoke ca peer", 3)?;
-    trio.members[trio.active(G)?].ctl(&["reload"])?;
+    let owner = trio.active(G)?;
+    trio.members[owner].ctl(&["reload"])?;
     is_refused(&trio)?;
     server.fail()?;
     take_over(&mut trio)?;

@@ -93,7 +93,9 @@ pub(super) fn without_status(
             .flat_map(Connection::remote_auths);
         Vec::from_iter(rounds.map(RemoteAuth::revocation))
     };
-    let loses_source = (before.crl_uris()).any(|uri| after.crl_uris().all(|kept| kept != uri));
+    let [had, has] = [before, after]
+        .map(|policy| BTreeSet::from_iter(policy.authorities.iter().flat_map(|a| &a.crl_uris)));
+    let loses_source = !had.is_subset(&has);
     let is_refused = |sa: &&Arc<Record>| {
         (loses_source || demands(before, &sa.connection) != demands(after, &sa.connection))
             && sa.lacks_status(after, crls, now)

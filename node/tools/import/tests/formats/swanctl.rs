@@ -2,6 +2,7 @@
 
 use super::{Host, Outcome, minutes};
 use evergate_ike::policy::StartAction::{self, Start, Trap};
+use evergate_import::Format;
 use evergate_import::NoteKind::{Changed, LeftOut};
 
 pub(super) const SITE: &str = r#"
