@@ -139,6 +139,7 @@ fn every_option_of_the_packaged_swanctl_conf_is_known() -> Result<()> {
         let said = import_and_check(&packaged, &[])?;
         // The package's strongswan.conf is read with it.
         ensure!(said.contains(" 0 left out, 0 changed, 0 ignored"), "{said}");
+        ensure!(said.contains("has no connection"), "{said}");
         let mut options = String::new();
         for line in fs::read_to_string(packaged)?.lines() {
             let line = line.trim_start_matches([' ', '#']).replace("<suffix>", "");

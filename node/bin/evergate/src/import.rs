@@ -12,13 +12,14 @@ use std::{
 
 /// The exit status if something was left out. 1 is for errors, and 2 for a wrong command line.
 const INCOMPLETE: u8 = 3;
-/// The exit status if all is in effect, but something behaves differently.
+/// The exit status if all is in effect, but something behaves differently or there is no
+/// connection.
 const CHANGED: u8 = 4;
 
 /// Arguments of `evergate import`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exits with 3 if something was left out, or with 4 if something behaves differently."
+    after_help = "Exits with 3 if something was left out, or with 4 if something differs or no connection was found."
 )]
 pub(crate) struct ImportArgs {
     /// A swanctl.conf or an ipsec.conf
@@ -101,6 +102,11 @@ pub(crate) fn run(arguments: ImportArgs) -> anyhow::Result<ExitCode> {
     let connections = import.connections;
     let counts = counts.join(", ");
     writeln!(log, "{connections} connections; notes: {counts}; {outcome}")?;
+    if connections == 0 && import.is_faithful() {
+        let file = arguments.file.display();
+        writeln!(log, "warning: {file} has no connection")?;
+        return Ok(ExitCode::from(CHANGED));
+    }
     Ok(match (import.is_complete(), import.is_faithful()) {
         (false, _) => ExitCode::from(INCOMPLETE),
         (true, false) => ExitCode::from(CHANGED),

@@ -18,7 +18,7 @@ use evergate_process::{
     exit::finish,
 };
 use evergate_setup as setup;
-use std::{env, ffi::OsString, process::ExitCode};
+use std::{env, process::ExitCode};
 
 /// A clustered IKEv2/IPsec gateway.
 #[derive(Debug, Parser)]
@@ -65,12 +65,18 @@ enum CliCommand {
     Man(manual::ManArgs),
 }
 
+/// Whether an argument, or its value after `=`, is a key in PEM or Base64.
+fn has_key(argument: &str) -> bool {
+    // Fingerprints and pins are short, and are arguments by right.
+    let is_key = |text: &str| text.len() > 64 && evergate_config::is_file_contents(text);
+    is_key(argument) || argument.split_once('=').is_some_and(|(_, v)| is_key(v))
+}
+
 fn main() -> ExitCode {
     // Errors quote arguments, and so does the audit log.
-    let has_key = |argument: OsString| argument.to_string_lossy().contains("PRIVATE KEY-----");
-    if env::args_os().any(has_key) {
+    if env::args_os().any(|argument| has_key(&argument.to_string_lossy())) {
         return finish(Err(anyhow::anyhow!(
-            "an argument has a private key in it, expected the path of its file"
+            "an argument has a key or a certificate in it, expected the path of its file"
         )));
     }
     let line = Cli::command().mut_subcommand("ctl", ctl::group_by_task);

@@ -2,6 +2,7 @@
 
 use crate::{
     Severity,
+    misplaced::{UNQUOTED, may_be_secret},
     private_key::{PrivateKeyError, is_pkcs12, read_bundle},
     stored::StoredValue,
     validator::Validator,
@@ -58,11 +59,6 @@ pub(crate) fn is_about_reading(problem: &crate::Problem) -> bool {
     problem.message.contains(UNREADABLE)
 }
 
-/// Whether what is written for a path may be a secret under the wrong key, and so is not quoted.
-fn may_be_secret(written: &Path) -> bool {
-    written.is_relative() && written.extension().is_none_or(|ending| ending.len() > 8)
-}
-
 /// Reads a file, up to one byte more than it may have.
 fn read(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let file = fs::File::open(path)?;
@@ -84,9 +80,7 @@ impl Validator<'_> {
             Ok(bytes) if bytes.len() as u64 <= MAX_FILE => return Some(bytes.to_vec()),
             Ok(_) => format!("{} is longer than {MAX_FILE} bytes", path.display()),
             Err(error) if self.private_files.contains(&path) && may_be_secret(file.get_ref()) => {
-                format!(
-                    "{UNREADABLE} the file: {error}; expected a path here, not the secret itself"
-                )
+                format!("{UNREADABLE} {UNQUOTED}: {error}")
             }
             Err(error) => format!("{UNREADABLE} {}: {error}", path.display()),
         };
@@ -207,18 +201,6 @@ pub fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
 mod tests {
     use crate::{NamedFiles, Sources, parse_local, parse_sent};
     use std::fs;
-
-    #[test]
-    fn a_secret_in_the_place_of_its_path_is_not_quoted() {
-        for line in [
-            "secret_file = 'Tr0ub4dor'",
-            "file = '-----BEGIN PRIVATE KEY-----Tr0ub4dor.key'",
-        ] {
-            let problems = crate::parse(&format!("[secrets.a]\n{line}"), "/none".as_ref());
-            let said = format!("{:?}", problems.unwrap_err());
-            assert!(said.contains("path") && !said.contains("Tr0ub"), "{said}");
-        }
-    }
 
     #[test]
     fn a_document_that_was_sent_opens_no_file() {

@@ -36,6 +36,7 @@ mod exporter;
 pub mod fast_path;
 mod files;
 pub mod inherited;
+mod misplaced;
 mod policy_tables;
 mod private_key;
 mod problem;
@@ -60,6 +61,7 @@ pub use ambiguity::Ambiguity;
 pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
 pub use files::{NamedFiles, certificates_in};
+pub use misplaced::{is_file_contents, name_of_unreadable};
 pub use policy_tables::{
     PolicyTable, PresentTables, UnknownTable, export_connection, keep_entries,
 };

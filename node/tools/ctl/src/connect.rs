@@ -194,7 +194,7 @@ fn unusable(file: &Path, why: impl Display) -> CtlError {
 }
 
 fn read<T>(file: &Path, reader: fn(&[u8]) -> Result<T, ContentError>) -> Result<T, CtlError> {
-    let bytes = fs::read(file).map_err(|e| CtlError::file("read", file.display(), e))?;
+    let bytes = fs::read(file).map_err(|e| CtlError::unreadable(file, e))?;
     reader(&Zeroizing::new(bytes)).map_err(|e| unusable(file, e))
 }
 

@@ -66,6 +66,11 @@ impl CtlError {
         let name = name.to_string();
         Self::File { verb, name, cause }
     }
+
+    /// The error of a file that cannot be read, and that may hold a secret.
+    pub(super) fn unreadable(file: &std::path::Path, cause: io::Error) -> Self {
+        Self::file("read", evergate_config::name_of_unreadable(file), cause)
+    }
 }
 
 /// An invalid value on the command line.

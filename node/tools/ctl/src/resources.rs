@@ -275,7 +275,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
         false => fs::File::open(path).and_then(|file| file.take(MAX_READ).read_to_end(&mut bytes)),
     };
     done.map(|_| bytes)
-        .map_err(|error| CtlError::file("read", path.display(), error))
+        .map_err(|error| CtlError::unreadable(path, error))
 }
 
 fn read_settings(path: &Path) -> Result<Table, CtlError> {

@@ -221,7 +221,7 @@ async fn set(
 }
 
 fn read_key(file: &Path) -> Result<Zeroizing<String>, CtlError> {
-    password::obtain(Some(file)).map_err(|error| CtlError::file("read", file.display(), error))
+    password::obtain(Some(file)).map_err(|error| CtlError::unreadable(file, error))
 }
 
 async fn add(

@@ -62,10 +62,6 @@ pub fn import(file: &Path, options: &Options) -> Result<Import, ImportError> {
         charon::apply(&files, settings, store.format, &mut tree)?;
     }
     let mut document = translate::translate(tree, &store, &options.addresses);
-    if document.tables.is_empty() && document.notes.is_empty() {
-        let problem = "the source has no connections, secrets, pools or authorities";
-        return Err(SourceLocation::new(&file, 0).error(problem));
-    }
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     document.validate(UnixMillis(now.try_into().unwrap_or(u64::MAX)))?;
     Ok(Import::new(&document, &file, settings.as_deref()))

@@ -95,7 +95,8 @@ pub(super) fn without_status(
     };
     let [had, has] = [before, after]
         .map(|policy| BTreeSet::from_iter(policy.authorities.iter().flat_map(|a| &a.crl_uris)));
-    let loses_source = !had.is_subset(&has);
+    // What a new address serves is not known yet.
+    let loses_source = has.is_subset(&had) && has != had;
     let is_refused = |sa: &&Arc<Record>| {
         (loses_source || demands(before, &sa.connection) != demands(after, &sa.connection))
             && sa.lacks_status(after, crls, now)

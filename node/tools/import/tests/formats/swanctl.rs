@@ -358,7 +358,6 @@ fn per_cpu_sas_are_kept_without_ports_of_their_own() {
 fn no_source_is_lost_in_silence_and_no_line_of_a_key_is_quoted() {
     let host = Host::new(Some(Format::Swanctl));
     for (text, problem) in [
-        ("# nothing\n", "has no connections"),
         ("Connections {\n}\n", "expected \"connections\""),
         ("connections\u{a0}{\n}\n", "expected \"connections\""),
         ("# old\rconnections {\r}\r", "CR alone"),
