@@ -64,6 +64,11 @@ impl Record {
         match &mut record.phase {
             Phase::Established(sa) => {
                 sa.basis = None;
+                if let Some(rekey) = &mut sa.collision
+                    && let Some(reduced) = rekey.record.in_second_format()
+                {
+                    rekey.record = reduced;
+                }
                 Arc::make_mut(&mut sa.proof).forget_dns_keys();
             }
             Phase::HalfOpen(half) => half.rounds.proof.forget_dns_keys(),
