@@ -295,7 +295,11 @@ fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> R
         load(options)?;
         ensure!(peer.initiate("office", "office").is_err(), "{options}");
     }
-    office.run("evergate ctl user add dave@example.org --no-password")?;
+    // His certificate comes back only by a command that says so.
+    let add = "evergate ctl user add dave@example.org --no-password";
+    let said = office.run(&format!("! {add}"))?;
+    ensure!(said.contains("ctl user forget"), "{said}");
+    office.run(&format!("evergate ctl user forget dave@example.org\n{add}"))?;
     let verify = "openssl verify -x509_strict -CAfile pki/ca.pem -crl_check -CRLfile pki/crl.pem";
     let said = office.run(&format!(
         "{verify} -purpose sslserver -verify_ip 192.0.2.2 pki/gateways/vpn.example.pem
