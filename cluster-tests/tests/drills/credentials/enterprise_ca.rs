@@ -39,19 +39,24 @@ impl Server {
              printf 'V\\t21200101000000Z\\t\\t{serial:04X}\\tunknown\\t/CN=x\\n' >ca.index",
             own = peer.own
         ))?);
-        for n in 0..MEMBERS {
-            let listener = trio.lab.on(&host(n), || Ok(TcpListener::bind(SERVER)?))?;
-            let files = Arc::downgrade(&files);
-            std::thread::spawn(move || {
-                for stream in listener.incoming().flatten() {
-                    let Some(files) = files.upgrade() else { return };
-                    let _ = answer(&files, stream);
-                }
-            });
-        }
         let server = Self(files);
+        for n in 0..MEMBERS {
+            server.listen(trio, &host(n), SERVER)?;
+        }
         server.publish("", 2)?;
         Ok(server)
+    }
+
+    fn listen(&self, trio: &Trio, host: &str, address: &'static str) -> Result<()> {
+        let listener = trio.lab.on(host, move || Ok(TcpListener::bind(address)?))?;
+        let files = Arc::downgrade(&self.0);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let Some(files) = files.upgrade() else { return };
+                let _ = answer(&files, stream);
+            }
+        });
+        Ok(())
     }
 
     /// Changes the CA's database, publishes a delta CRL, and ends any outage.
@@ -76,9 +81,10 @@ fn answer(files: &Files, stream: TcpStream) -> Result<()> {
     let length = head.iter().find_map(|l| l.strip_prefix("content-length: "));
     let mut request = vec![0; length.unwrap_or("0").parse()?];
     reader.read_exact(&mut request)?;
+    let moved = format!("301 Moved\r\nLocation: http://{SERVER}/base");
     let (status, body) = match head.first().and_then(|line| line.split(' ').nth(1)) {
         _ if files.path("down").exists() => ("503 Unavailable", Vec::new()),
-        Some("/moved") => ("301 Moved\r\nLocation: /base", Vec::new()),
+        Some("/moved") => (&*moved, Vec::new()),
         Some("/base") => ("200 OK", fs::read(files.path("base"))?),
         Some("/delta") => ("200 OK", fs::read(files.path("delta"))?),
         _ if request.windows(NONCE.len()).any(|w| w == NONCE) => ("200 OK", UNAUTHORIZED.to_vec()),
@@ -188,6 +194,25 @@ fn a_delta_crl_counts_across_a_takeover_and_a_restart_of_all() -> Result<()> {
         params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
     };
     outlasts_the_server(name_crl, 2)
+}
+
+#[drill]
+fn a_server_elsewhere_cannot_redirect_a_member_to_itself() -> Result<()> {
+    const ELSEWHERE: &str = "192.0.2.1:8889";
+    let pki = Pki::new("root", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, |params| {
+        let uris = vec![format!("http://{ELSEWHERE}/moved")];
+        params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
+    })?;
+    let mut trio = start(&pki, &peer)?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    server.listen(&trio, "peer1", ELSEWHERE)?;
+    let owner = trio.active(G)?;
+    is_refused(&trio)?;
+    let log = trio.members[owner].log()?;
+    ensure!(log.contains("redirects to 127.0.0.1, which is further inside"));
+    trio.lab.passed();
+    Ok(())
 }
 
 #[drill(finds("status", Invariant::Refusals))]

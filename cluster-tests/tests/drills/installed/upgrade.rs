@@ -94,6 +94,10 @@ impl Company {
             evergate ctl site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 \
                 --out branch.conf
             evergate ctl remote-access enable
+            evergate pki init partners
+            evergate ctl set authority partners --create cacert=$PWD/partners/ca.pem
+            evergate ctl set connection partners --create remote.id=partner.test \
+                remote.auth=pubkey local.auth=psk children.net.remote_ts=10.77.0.0/24
             evergate ctl portal enable --url {URL}
             evergate ctl set portal title={OFFICE}
             evergate ctl delete access everybody
@@ -153,6 +157,15 @@ impl Company {
         Ok(())
     }
 
+    /// An upgrade must not begin to refuse certificates whose status is unknown.
+    fn stays_relaxed(&mut self) -> Result<()> {
+        let shown = (self.hosts).run("m1", "evergate ctl get connection partners")?;
+        ensure!(shown.contains("revocation = \"relaxed\""), "{shown}");
+        let said = self.hosts.run("m1", "evergate ctl doctor || true")?;
+        ensure!(said.contains("in connection \"partners\""), "{said}");
+        Ok(())
+    }
+
     fn people_log_in(&mut self) -> Result<()> {
         self.user.connect(&self.hosts)?;
         self.device.connect(&self.hosts)
@@ -196,6 +209,7 @@ fn the_previous_release_is_upgraded_and_rolled_back_with_the_same_sas() -> Resul
     let mut company = Company::set_up(PREVIOUS)?;
     company.roll(INSTALL_THIS).context("the upgrade")?;
     company.uses_format(2)?;
+    company.stays_relaxed()?;
     company.roll(INSTALL_EARLIER).context("the way back")?;
     company.roll(INSTALL_THIS).context("the second upgrade")?;
     company.hosts.run("m1", "evergate ctl upgrade --finalize")?;
@@ -205,6 +219,7 @@ fn the_previous_release_is_upgraded_and_rolled_back_with_the_same_sas() -> Resul
         company.hosts.run(name, &restart)?;
         company.has_its_tunnels()?;
     }
+    company.stays_relaxed()?;
     company.people_log_in()?;
     company.finish()
 }
@@ -244,6 +259,7 @@ fn an_older_release_is_upgraded_by_the_step_and_everybody_connects() -> Result<(
     // A member that has rejoined serves them.
     company.hosts.run(first, "systemctl stop evergate")?;
     company.branch.flow.runs(10, secs(90))?;
+    company.stays_relaxed()?;
     company.people_log_in()?;
     company.finish()
 }

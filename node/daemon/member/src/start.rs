@@ -136,8 +136,9 @@ pub async fn start(
     let radius = Arc::clone(&running.radius).run(Arc::clone(parts), running.gateways.changes());
     Task::essential("radius").spawn_until(tasks, stop, radius);
     let applied = running.replica.follow(Topic::Cluster);
-    let copies = Arc::clone(&running.credentials).keep_crls(member.state_dir.join(CRLS), applied);
-    Task::essential("crl-copies").spawn_until(tasks, stop, copies);
+    let copies = member.state_dir.join(CRLS);
+    let sharing = Arc::clone(&running.credentials).share_revocations(copies, applied);
+    Task::essential("revocations").spawn_until(tasks, stop, sharing);
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
         running.replica.clone(),

@@ -29,9 +29,9 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1001..))]
     clients: u32,
     /// Number of users with access rules; the soak has five logins for each
-    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(100..))]
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(101..))]
     users: u32,
-    /// Number of rounds; the controller and the parts with users have one
+    /// Number of rounds; the controller and the parts with users have their own
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// An earlier evergate binary, which is measured with up to 1,500 sites in the same rounds
@@ -53,7 +53,7 @@ enum Part {
     Controller,
     /// Clients that connect to three members at once, beside an established tunnel
     Storm,
-    /// The withdrawal of one user while all are connected
+    /// The end of one user's credential while all are connected, beside that among 100
     Withdrawal,
     /// Memory and disk after many logins and logouts
     Soak,

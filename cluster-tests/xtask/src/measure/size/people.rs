@@ -11,8 +11,7 @@ use evergate_cluster_tests::crowd::Bench;
 use evergate_cluster_tests::lab::{Lab, walk};
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::pki::{self, Certificate, Pki};
-use evergate_cluster_tests::{Result, until};
-use evergate_testkit::usage::Usage;
+use evergate_cluster_tests::{Result, secs};
 use std::{
     ops::Range,
     sync::mpsc::{self, RecvTimeoutError},
@@ -21,9 +20,18 @@ use std::{
 };
 
 /// Users who are withdrawn, one after the other, in each way.
-const WITHDRAWN: u32 = 5;
-/// The longest time that a withdrawal should take.
-const WITHDRAWAL_GOAL_MS: f64 = 2000.0;
+const WITHDRAWN: u32 = 20;
+/// Each way's figure, and its arguments for `ctl`.
+const WITHDRAWALS: [(&str, &str); 3] = [
+    ("a disabled user, ms", "user disable NAME"),
+    ("a deleted user, ms", "delete user NAME"),
+    (
+        "a new password, ms",
+        "set user NAME password=another-password",
+    ),
+];
+/// The users of the member that the large one is compared with.
+const FEW: u32 = 100;
 /// Times that each user logs in and out in the soak.
 const PASSES: u32 = 5;
 /// Groups of users who are connected together in the soak. Memory is read after each.
@@ -97,39 +105,42 @@ impl Gateway {
     }
 }
 
-/// The time from the start of `ctl` until the user's SA is gone.
+/// The time from the start of `ctl` until the user's SA is gone, among many users and among few.
 pub(super) fn withdrawal(args: &Args, results: &mut Results) -> Result<Vec<Line>> {
-    let case = format!("{} users connected", args.users);
-    let ways: [(&str, &[&str]); 2] = [
-        ("`ctl user disable`, ms", &["user", "disable"]),
-        ("`ctl delete user`, ms", &["delete", "user"]),
-    ];
-    results.rounds(1, &[&case], |turn| {
-        let mut gateway = Gateway::start(args.users)?;
-        let mut users = gateway.bench("scale", 0..args.users)?;
-        let up = users.line(PATIENCE)?;
-        ensure!(up["sas"] == args.users, "not all users logged in: {up}");
-        let usage = Usage::of(&[gateway.member.process()?.pid()])?;
-        turn.add("memory, MiB", usage.rss_kib as f64 / 1024.0)?;
-        for (n, (figure, command)) in (0..2 * WITHDRAWN).zip(ways.iter().cycle()) {
-            let user = format!("client-{}.test", args.users / (2 * WITHDRAWN) * n);
+    let sizes = [FEW, args.users];
+    let cases = sizes.map(|users| format!("{users} users connected"));
+    let mut crowds = Vec::new();
+    for (users, case) in sizes.into_iter().zip(&cases) {
+        let mut gateway = Gateway::start(users)?;
+        let mut peers = gateway.bench("scale", 0..users)?;
+        let up = peers.line(PATIENCE)?;
+        ensure!(up["sas"] == users, "not all users logged in: {up}");
+        let memory = settle(&[gateway.member.process()?.pid()])?.rss_kib;
+        results.add(Key::new(case, "memory, MiB"), memory as f64 / 1024.0)?;
+        crowds.push((peers, gateway, users));
+    }
+    results.rounds(WITHDRAWN, &cases, |turn| {
+        let (_, gateway, left) = &mut crowds[turn.case];
+        for (figure, command) in WITHDRAWALS {
+            *left -= 1;
+            let command = command.replace("NAME", &format!("client-{left}.test"));
             let began = Instant::now();
-            gateway.member.ctl(&[command, &[&*user][..]].concat())?;
-            until(PATIENCE, "the user's SA is gone", || {
-                Ok(gateway.sas()? == Some((args.users - n - 1).into()))
-            })?;
+            gateway.member.ctl(&Vec::from_iter(command.split(' ')))?;
+            // Without a pause, which would be longer than the time that is measured.
+            while gateway.sas()? != Some((*left).into()) {
+                ensure!(began.elapsed() < secs(60), "the SA outlasts `{command}`");
+            }
             turn.add(figure, ms(began.elapsed()))?;
         }
-        gateway.lab.passed();
         Ok(())
     });
-    let mut lines = results.lines(&case, None);
-    let goal = Key::new("the goal", "ms");
-    (0..WITHDRAWN).try_for_each(|_| results.add(goal.clone(), WITHDRAWAL_GOAL_MS))?;
+    for (_, gateway, _) in &mut crowds {
+        gateway.lab.passed();
+    }
+    let mut lines = results.lines(&cases[1], Some(&cases[0]));
     for line in &mut lines {
-        if ways.iter().any(|(figure, _)| *figure == line.own.figure) {
-            (line.other, line.target) = (Some(goal.clone()), Some(Target::AtMost(1.0)));
-        }
+        let is_time = WITHDRAWALS.iter().any(|way| way.0 == line.own.figure);
+        line.target = is_time.then_some(Target::AtMost(1.5));
     }
     Ok(lines)
 }

@@ -76,6 +76,9 @@ const WRITES_PER_ROUND: usize = 100;
 /// counts as a change, and thousands of objects must not be read again for every few of them.
 const READ_REST: u32 = 4;
 
+/// The pause before refused objects are tried again, as a multiple of the last attempt's duration.
+const RETRY_REST: u32 = 50;
+
 /// The deadline for applying a policy, and what each of its bytes adds: 10 s for each megabyte.
 const APPLY_DEADLINE: Duration = Duration::from_secs(10);
 const APPLY_DEADLINE_PER_BYTE: Duration = Duration::from_micros(10);
@@ -95,12 +98,21 @@ struct Decision {
     objects: Vec<String>,
     /// By the index of the source.
     verdicts: Vec<Verdict>,
+    /// The time when refused objects are due again. The cause of a refusal may lie outside the
+    /// policy, as with the name of a removed user that `ctl user forget` frees.
+    retry_at: Option<Instant>,
 }
 
 impl Decision {
     fn is_about(&self, status: &GetStatusResponse) -> bool {
         (self.version, self.format) == (status.policy_version, status.format_version)
             && self.has_trial == status.confirm_by_ms.is_some()
+    }
+
+    fn holds(&self, inputs: &[String], status: &GetStatusResponse) -> bool {
+        self.inputs == inputs
+            && self.is_about(status)
+            && self.retry_at.is_none_or(|time| Instant::now() < time)
     }
 }
 
@@ -259,10 +271,11 @@ impl PolicyReconciler {
         let revisions = term.sources.iter().map(Source::revision);
         let mut inputs: Vec<String> = revisions.chain(term.secrets.revisions()).collect();
         inputs.extend(term.pods.map(|pods| pods.to_string()));
-        let holds = |last: &Decision| last.inputs == inputs && last.is_about(status);
+        let holds = |last: &Decision| last.holds(&inputs, status);
         if term.decision.as_ref().is_some_and(holds) {
             return Ok(());
         }
+        let started = Instant::now();
         let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
         let api_addresses = self.api.addresses().await?;
         let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
@@ -289,7 +302,9 @@ impl PolicyReconciler {
         term.survey_due = None;
         let verdicts = verdict::of(&offers, &in_force, &merged, &applied.warnings);
         self.publish(term, &verdicts).await;
+        let retry_at = Instant::now() + RESYNC.max(started.elapsed() * RETRY_REST);
         term.decision = Some(Decision {
+            retry_at: (!merged.rejections.is_empty()).then_some(retry_at),
             inputs,
             version: applied.version,
             format: status.format_version,

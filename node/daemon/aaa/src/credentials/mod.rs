@@ -76,10 +76,19 @@ impl MemberAuthenticator {
         }
     }
 
-    /// Tells the cluster of the CRLs that this member verifies, and keeps copies of the cluster's
-    /// in a directory. `applied` follows the state. Returns only when the log has stopped.
-    pub async fn keep_crls(self: Arc<Self>, directory: PathBuf, applied: watch::Receiver<u64>) {
-        self.revocations.keep_copies(directory, applied).await;
+    /// Tells the cluster of the CRLs and statuses that this member verifies, and keeps copies of
+    /// the cluster's CRLs in a directory. `applied` follows the state. Returns only when the log
+    /// has stopped.
+    pub async fn share_revocations(
+        self: Arc<Self>,
+        directory: PathBuf,
+        applied: watch::Receiver<u64>,
+    ) {
+        tokio::select! {
+            biased;
+            () = self.revocations.keep_copies(directory, applied) => {}
+            () = self.revocations.uncommitted.commit() => {}
+        }
     }
 
     /// A piece of the CRL with this SHA-256, for another member. It is empty behind the end.
@@ -89,7 +98,7 @@ impl MemberAuthenticator {
 
     /// Fetches CRLs to find out whether they are available.
     pub async fn fetch_crls(&self, uris: &[String], now: UnixMillis) {
-        self.revocations.crls.at(uris, now).await;
+        self.revocations.crls.at(uris, &[], now).await;
     }
 
     /// Makes the next use of each CRL, OCSP response and key in DNS fetch it again; those of
@@ -171,12 +180,10 @@ impl MemberAuthenticator {
     }
 
     async fn check_again(
-        self,
-        policy: Arc<Policy>,
+        &self,
+        check: RevocationCheck,
         now: UnixMillis,
-        question: Revalidation,
     ) -> Result<(), CertificateError> {
-        let check = question.prepare(&policy)?;
         let evidence = self.revocations.gather(&check.sources, now).await;
         self.examine(check, evidence, now).await
     }
@@ -228,7 +235,8 @@ impl Authenticator for MemberAuthenticator {
         now: UnixMillis,
         question: Revalidation,
     ) -> BoxFuture<'static, Result<(), CertificateError>> {
-        self.clone().check_again(policy, now, question).boxed()
+        let this = self.clone();
+        async move { this.check_again(question.prepare(&policy)?, now).await }.boxed()
     }
 
     fn recheck(
@@ -242,9 +250,14 @@ impl Authenticator for MemberAuthenticator {
             for key in record.published_keys(&policy) {
                 key.check(this.dns_keys.get(&key.query).await)?;
             }
-            if let Some(question) = record.revalidation() {
+            if let Some(Ok(check)) = record.revalidation().map(|asked| asked.prepare(&policy)) {
+                let certificates = check.sources.certificates.clone();
                 // The judge decides whether the SA ends: its peer may have a second chain.
-                let _ = this.check_again(policy, now, question).await;
+                let _ = this.check_again(check, now).await;
+                // But the judge hears only of what is committed.
+                if this.revocations.uncommitted.revokes(&certificates) {
+                    return Err(CertificateError::Revoked);
+                }
             }
             Ok(())
         };

@@ -3,7 +3,7 @@
 //! The log has only a record of each CRL. A member gets the CRL itself from its own disk or from
 //! another member, since the server may be down, or behind a tunnel that only the owner has.
 
-use super::{COMMIT_TIMEOUT, Revocations};
+use super::Revocations;
 use base16ct::HexDisplay;
 use evergate_catalog::log;
 use evergate_files::{Readers, create_directory, write_anew};
@@ -27,7 +27,7 @@ evergate_catalog::limits! {
     const PIECE: usize = 262_144;
 }
 
-/// Delay before a CRL that no member had is asked for again.
+/// Time after which a CRL that no member had is asked for again, or a record is proposed again.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Minimum time between two passes. Every login may ask for one.
@@ -91,7 +91,7 @@ impl Revocations {
             if is_news {
                 // What is not committed is still news at the next pass.
                 let noted = self.log.propose(Command::NoteCrl(Box::new(record)));
-                let _ = timeout(COMMIT_TIMEOUT, noted).await;
+                let _ = timeout(RETRY, noted).await;
             }
         }
     }

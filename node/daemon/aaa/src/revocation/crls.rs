@@ -89,11 +89,19 @@ impl CrlCache {
         self.limit
     }
 
-    /// Returns the available CRLs at these URIs, with the delta CRLs that they announce. Concurrent
-    /// requests for one URI share a fetch.
-    pub(crate) async fn at(&self, uris: &[String], now: UnixMillis) -> Vec<Arc<Crl>> {
-        let all = join_all(uris.iter().map(|uri| self.with_deltas(uri, now))).await;
-        all.into_iter().flatten().collect()
+    /// Returns the available CRLs at these URIs, and the delta CRLs that they announce if they are
+    /// signed by one of the `issuer_keys` or were verified earlier. Concurrent requests for one URI
+    /// share a fetch.
+    pub(crate) async fn at(
+        &self,
+        uris: &[String],
+        issuer_keys: &[Vec<u8>],
+        now: UnixMillis,
+    ) -> Vec<Arc<Crl>> {
+        let each = uris
+            .iter()
+            .map(|uri| self.with_deltas(uri, issuer_keys, now));
+        join_all(each).await.into_iter().flatten().collect()
     }
 
     /// The CRLs that are at hand, by URI.
@@ -104,8 +112,10 @@ impl CrlCache {
     /// Fetches the given CRLs if they are due, and waits until the next one is due.
     pub(crate) async fn follow(&self, uris: &[String], now: UnixMillis) {
         let refreshed = self.refreshed.notified();
-        let lists = self.at(uris, now).await;
-        let mut wait = REFRESH;
+        let lists = self.at(uris, &[], now).await;
+        // A check of a peer may verify such a CRL soon.
+        let may_lead_on = lists.iter().any(|crl| has_unproven_deltas(crl));
+        let mut wait = if may_lead_on { BACK_OFF } else { REFRESH };
         for uri in uris.iter().chain(&delta_uris(&lists)) {
             wait = wait.min(match self.entry(uri) {
                 Some(entry) => entry.lock().await.due.since(now),
@@ -121,8 +131,19 @@ impl CrlCache {
         self.refreshed.notify_waiters();
     }
 
-    async fn with_deltas(&self, uri: &str, now: UnixMillis) -> Vec<Arc<Crl>> {
+    async fn with_deltas(
+        &self,
+        uri: &str,
+        issuer_keys: &[Vec<u8>],
+        now: UnixMillis,
+    ) -> Vec<Arc<Crl>> {
         let mut lists = self.one(uri, now, false).await;
+        for crl in lists.iter().filter(|crl| has_unproven_deltas(crl)) {
+            let (crl, keys) = (Arc::clone(crl), issuer_keys.to_vec());
+            let verify = move || keys.iter().any(|key| crl.is_signed_by(key));
+            // The CRL remembers the key that fits.
+            let _ = Task::contained("crl").spawn_blocking(verify).await;
+        }
         let announced = delta_uris(&lists);
         let deltas = join_all(announced.iter().map(|uri| self.one(uri, now, false))).await;
         let deltas = Vec::from_iter(deltas.into_iter().flatten());
@@ -285,9 +306,15 @@ impl CrlCache {
     }
 }
 
-/// The URIs of the delta CRLs that these CRLs announce, each once.
+fn has_unproven_deltas(crl: &Crl) -> bool {
+    crl.signer().is_none() && !crl.delta_uris().is_empty()
+}
+
+/// The URIs of the delta CRLs that the verified ones among these CRLs announce, each once. Anybody
+/// on the path to the server may have written the others.
 fn delta_uris(lists: &[Arc<Crl>]) -> Vec<String> {
-    let mut all = Vec::from_iter(lists.iter().flat_map(|crl| crl.delta_uris()).cloned());
+    let verified = lists.iter().filter(|crl| crl.signer().is_some());
+    let mut all = Vec::from_iter(verified.flat_map(|crl| crl.delta_uris()).cloned());
     all.sort_unstable();
     all.dedup();
     all

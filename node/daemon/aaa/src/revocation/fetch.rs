@@ -1,13 +1,15 @@
 //! One request for a CRL or an OCSP response, bounded in time and size.
 
+use super::reach::Reach;
 use crate::Connections;
 use bytes::Bytes;
 use evergate_gateway::log::ReplicatedLog;
 use evergate_handle::https::{self, host_anchors};
 use evergate_http::client::{self, RequestError, Stream};
 use evergate_tasks::Task;
-use hyper::{Method, Request, Response, StatusCode, header};
+use hyper::{Method, Request, StatusCode, header};
 use std::{
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -26,8 +28,7 @@ evergate_catalog::limits! {
     /// length is limited by `crl_bytes` of `[limits]`.
     const MIN_PROGRESS: usize = 1_048_576;
 
-    /// Redirects that are followed for a CRL or an OCSP response. Both are signed, so their origin
-    /// does not matter.
+    /// Redirects that are followed for a CRL or an OCSP response. A peer is waiting.
     const MAX_REDIRECTS: usize = 4;
 }
 
@@ -48,6 +49,10 @@ pub(super) enum FetchError {
     Tls(String),
     #[error("the server redirects more than {MAX_REDIRECTS} times")]
     Redirects,
+    #[error(
+        "the server redirects to {0}, which is further inside our networks than the server; if that is intended, name the destination in crl_uris or ocsp_uris of an authority"
+    )]
+    Inwards(IpAddr),
 }
 
 /// Content type and body of a POST.
@@ -112,10 +117,12 @@ impl Fetcher {
         received: &AtomicUsize,
     ) -> Result<Vec<u8>, FetchError> {
         let mut url = Url::parse(uri).map_err(|_| FetchError::Uri)?;
+        let mut least = Reach::Local;
         for _ in 0..=MAX_REDIRECTS {
-            let response = self
-                .exchange(&url, content.clone(), limit, received)
-                .await?;
+            let (stream, reach) = self.connect(&url, least).await?;
+            least = reach;
+            let request = request(&url, content.clone())?;
+            let response = client::send(stream, request, limit, received).await?;
             let status = response.status();
             if status == StatusCode::OK {
                 return Ok(response.into_body().into());
@@ -129,13 +136,13 @@ impl Fetcher {
         Err(FetchError::Redirects)
     }
 
-    async fn exchange(
+    /// Connects to a server whose reach is at least `least`. That is judged by the connection and
+    /// before anything is sent, since a name may resolve differently each time.
+    pub(super) async fn connect(
         &self,
         url: &Url,
-        content: Option<PostBody>,
-        limit: usize,
-        received: &AtomicUsize,
-    ) -> Result<Response<Bytes>, FetchError> {
+        least: Reach,
+    ) -> Result<(Box<dyn Stream>, Reach), FetchError> {
         let has_tls = match url.scheme() {
             "http" => false,
             "https" => true,
@@ -144,22 +151,18 @@ impl Fetcher {
         let host = url.host_str().ok_or(FetchError::Uri)?;
         let host = host.trim_matches(['[', ']']);
         let port = url.port_or_known_default().ok_or(FetchError::Uri)?;
-        let mut request = Request::builder().uri(url.as_str());
-        let mut body = Bytes::new();
-        if let Some((kind, content)) = content {
-            request = request
-                .method(Method::POST)
-                .header(header::CONTENT_TYPE, kind);
-            body = content;
-        }
-        let request = request.body(body).map_err(|_| FetchError::Uri)?;
         let tcp = self.connections.connect(host.to_owned(), port).await?;
+        let server = tcp.peer_addr()?.ip();
+        let reach = Reach::of(server, tcp.local_addr()?.ip());
+        if reach < least {
+            return Err(FetchError::Inwards(server));
+        }
         let stream = if has_tls {
             self.secured(host, tcp).await.map_err(FetchError::Tls)?
         } else {
             Box::new(tcp)
         };
-        Ok(client::send(stream, request, limit, received).await?)
+        Ok((stream, reach))
     }
 
     /// Starts TLS with a server that a CA of the host or of the policy has certified.
@@ -172,4 +175,16 @@ impl Fetcher {
         let tls = connector.connect(host, tcp).await;
         tls.map_err(|e| e.to_string())
     }
+}
+
+fn request(url: &Url, content: Option<PostBody>) -> Result<Request<Bytes>, FetchError> {
+    let request = Request::builder().uri(url.as_str());
+    let request = match content {
+        Some((kind, body)) => request
+            .method(Method::POST)
+            .header(header::CONTENT_TYPE, kind)
+            .body(body),
+        None => request.body(Bytes::new()),
+    };
+    request.map_err(|_| FetchError::Uri)
 }

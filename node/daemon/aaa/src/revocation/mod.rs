@@ -1,8 +1,8 @@
 //! The status of peers' certificates, from CRLs (RFC 5280 §5) and OCSP responders (RFC 6960). What
 //! one member verifies is committed, so that no takeover or restart forgets it (invariant 20).
 //!
-//! URIs come only from the configuration, from certificates with a validated chain, and from the
-//! CRLs there. Unauthenticated peers thus cannot make a member connect to arbitrary hosts.
+//! URIs come only from the configuration, from certificates with a validated chain, and from CRLs
+//! with a verified signature. Only a redirect is not signed, and its [reach] is limited.
 
 mod cache;
 mod complaints;
@@ -11,8 +11,10 @@ mod crls;
 mod fetch;
 mod held;
 mod ocsp;
+mod reach;
 #[cfg(test)]
 pub(crate) mod tests;
+mod uncommitted;
 
 use crate::Connections;
 use complaints::Complaints;
@@ -23,17 +25,13 @@ use evergate_ike::certificate::{
     RevocationSources, StatusSource,
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Command, State};
 use evergate_sync::Mutex;
-use evergate_tasks::Task;
 use fetch::Fetcher;
 use held::HeldCrls;
 use ocsp::OcspCache;
 use std::{sync::Arc, time::Duration};
-use tokio::{
-    sync::{Notify, watch},
-    time::timeout,
-};
+use tokio::sync::{Notify, watch};
+use uncommitted::UncommittedStatuses;
 
 evergate_catalog::limits! {
     /// Maximum cache time of a fetched CRL or OCSP response. New revocations should take effect
@@ -41,15 +39,13 @@ evergate_catalog::limits! {
     const REFRESH: Duration = Duration::from_secs(3600);
     /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
     const BACK_OFF: Duration = Duration::from_secs(30);
-    /// Time that the refusal of a revoked peer waits for the commit of the revocation. A member
-    /// without a majority must refuse the peer too.
-    const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 }
 
 /// All that a member knows about revocations.
 pub(crate) struct Revocations {
     pub(crate) crls: CrlCache,
     pub(crate) held: HeldCrls,
+    pub(crate) uncommitted: UncommittedStatuses,
     responders: OcspCache,
     complaints: Complaints,
     log: ReplicatedLog,
@@ -90,6 +86,7 @@ impl Revocations {
         Self {
             crls: CrlCache::new(fetcher.clone(), crl_bytes),
             held: HeldCrls::default(),
+            uncommitted: UncommittedStatuses::new(log.clone()),
             responders: OcspCache::new(fetcher),
             complaints: Complaints::default(),
             log,
@@ -121,7 +118,7 @@ impl Revocations {
             // The sender lives as long as `self`.
             let _ = self.is_restored.subscribe().wait_for(|so| *so).await;
         }
-        let fetched = self.crls.at(&uris, now).await;
+        let fetched = self.crls.at(&uris, &sources.issuer_keys, now).await;
         let in_force = self.log.read(|state| Arc::clone(state.crls()));
         Evidence {
             outdated: self.crls.outdated(&in_force),
@@ -162,27 +159,10 @@ impl Revocations {
         findings: Findings,
         now: UnixMillis,
     ) -> Result<(), CertificateError> {
-        let Findings {
-            result,
-            mut statuses,
-            complaints,
-        } = findings;
         self.examined.notify_one();
-        self.complaints.note(complaints, now);
-        (self.log).read(|state: &State| statuses.retain(|s| state.statuses().is_news(s)));
-        if statuses.is_empty() {
-            return result;
-        }
-        let has_revocation = statuses.iter().any(|status| status.revoked);
-        // What is not committed is still news at the next check.
-        let noted = self.log.propose(Command::NoteStatuses(statuses));
-        let noted = timeout(COMMIT_TIMEOUT, noted);
-        if has_revocation {
-            let _ = noted.await;
-        } else {
-            Task::contained("certificate-statuses").spawn(noted);
-        }
-        result
+        self.complaints.note(findings.complaints, now);
+        self.uncommitted.report(findings.statuses).await;
+        findings.result
     }
 
     /// Makes every CRL and response due.

@@ -1,4 +1,6 @@
+mod commits;
 mod sharing;
+mod steering;
 
 use super::{
     crls::{CachedCrl, REREAD, load},
@@ -6,7 +8,7 @@ use super::{
     *,
 };
 use evergate_gateway::log::{LogFailed, Replicated};
-use evergate_state::{Entry, MAX_CRL_RECORDS, Outcome};
+use evergate_state::{Command, Entry, MAX_CRL_RECORDS, Outcome, State};
 use futures::{FutureExt, future::BoxFuture};
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair,
@@ -16,6 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    time::timeout,
 };
 
 const MAX_CRL: usize = 100_000;
@@ -82,6 +85,15 @@ pub(super) fn fetcher() -> Fetcher {
     Fetcher::new(Arc::new(Loopback::default()), memory_log())
 }
 
+async fn until(is_met: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_met() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), waiting).await.unwrap();
+}
+
 fn redirect(to: &str) -> Vec<u8> {
     format!("HTTP/1.1 301 Moved\r\nLocation: {to}\r\nContent-Length: 0\r\n\r\n").into_bytes()
 }
@@ -137,11 +149,13 @@ async fn a_list_is_fetched_once_and_kept() {
     let revocations = CrlCache::new(fetcher(), MAX_CRL);
     let uris = [uri.clone(), uri];
     for later in [0, 1000, 3_500_000] {
-        let found = revocations.at(&uris, UnixMillis(NOW.0 + later)).await;
+        let found = revocations.at(&uris, &[], UnixMillis(NOW.0 + later)).await;
         assert_eq!(found.len(), 2);
     }
     assert_eq!(count.load(Ordering::SeqCst), 1);
-    revocations.at(&uris, UnixMillis(NOW.0 + 3_700_000)).await;
+    revocations
+        .at(&uris, &[], UnixMillis(NOW.0 + 3_700_000))
+        .await;
     assert_eq!(count.load(Ordering::SeqCst), 2, "looked for a newer one");
 }
 
@@ -149,7 +163,7 @@ async fn a_list_is_fetched_once_and_kept() {
 async fn a_redirect_is_followed() {
     let (moved, _) = server(ok(&list())).await;
     let (uri, _) = server(redirect(&moved)).await;
-    let found = CrlCache::new(fetcher(), MAX_CRL).at(&[uri], NOW).await;
+    let found = CrlCache::new(fetcher(), MAX_CRL).at(&[uri], &[], NOW).await;
     assert_eq!(found.len(), 1);
 }
 
@@ -206,13 +220,13 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
     for later in [0, 1000, 29_000] {
         assert!(
             revocations
-                .at(&uris, UnixMillis(NOW.0 + later))
+                .at(&uris, &[], UnixMillis(NOW.0 + later))
                 .await
                 .is_empty()
         );
     }
     assert_eq!(count.load(Ordering::SeqCst), 1);
-    revocations.at(&uris, UnixMillis(NOW.0 + 31_000)).await;
+    revocations.at(&uris, &[], UnixMillis(NOW.0 + 31_000)).await;
     assert_eq!(count.load(Ordering::SeqCst), 2);
     let failures = |later: u64| revocations.failures(UnixMillis(NOW.0 + later)).len();
     assert_eq!(failures(32_000), 1);
@@ -227,9 +241,9 @@ async fn a_list_is_over_when_there_is_no_newer_one() {
     // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
     let failures = |at: u64| revocations.failures(UnixMillis(at)).len();
-    revocations.at(&uris, UnixMillis(end - 600_000)).await;
+    revocations.at(&uris, &[], UnixMillis(end - 600_000)).await;
     assert_eq!(failures(end + 600_000), 0, "nobody has looked since");
-    revocations.at(&uris, UnixMillis(end + 600_000)).await;
+    revocations.at(&uris, &[], UnixMillis(end + 600_000)).await;
     assert_eq!(failures(end + 601_000), 1);
 }
 
@@ -239,17 +253,17 @@ async fn files_are_read_again_when_they_change() {
     let path = dir.path().join("ca.crl");
     let uris = [format!("file:{}", path.display())];
     let revocations = CrlCache::new(fetcher(), MAX_CRL);
-    assert!(revocations.at(&uris, NOW).await.is_empty());
+    assert!(revocations.at(&uris, &[], NOW).await.is_empty());
     std::fs::write(&path, list()).unwrap();
     let later = UnixMillis(NOW.0 + 31_000);
-    let first = revocations.at(&uris, later).await;
+    let first = revocations.at(&uris, &[], later).await;
     assert_eq!(first.len(), 1);
     std::fs::write(&path, list()).unwrap();
-    let second = revocations.at(&uris, later + REREAD).await;
+    let second = revocations.at(&uris, &[], later + REREAD).await;
     assert_ne!(first, second);
     // The file is unreadable now, so the cached CRL stays.
     std::fs::write(&path, b"no list").unwrap();
-    let third = revocations.at(&uris, later + REREAD + REREAD).await;
+    let third = revocations.at(&uris, &[], later + REREAD + REREAD).await;
     assert_eq!(second, third);
 }
 
@@ -294,7 +308,7 @@ async fn the_number_of_lists_is_bounded() {
         .map(|n| format!("file:/nonexistent/{n}"))
         .collect();
     for uri in &uris {
-        revocations.at(std::slice::from_ref(uri), NOW).await;
+        revocations.at(std::slice::from_ref(uri), &[], NOW).await;
     }
     let kept = revocations.entries.all().len();
     assert_eq!(kept, MAX_CRL_RECORDS);
@@ -323,7 +337,7 @@ async fn an_older_or_forged_list_does_not_displace_a_verified_one() {
     let fetch = async |bytes: Vec<u8>| {
         std::fs::write(&path, bytes).unwrap();
         cache.refresh().await;
-        let all = cache.at(&uris, NOW).await;
+        let all = cache.at(&uris, &[], NOW).await;
         // As a peer's login does.
         let spki = rcgen::PublicKeyData::subject_public_key_info(&key);
         Vec::from_iter(all.into_iter().filter(|crl| crl.is_signed_by(&spki)))

@@ -1,11 +1,14 @@
 //! Ties a new token to the credentials of the caller who has made it.
 
-use super::{ApiTls, Caller, revocations::tag};
+use super::{
+    ApiTls, Caller,
+    revocations::tag,
+    tls::{keys, revocable},
+};
 use evergate_api::{AdminError, commit, secrets::Digest};
-use evergate_interconnect::{enrolment::Invitation, tls::key_digest};
+use evergate_interconnect::enrolment::Invitation;
 use evergate_member::cluster::MemberContext;
 use evergate_state::{Command, Maker, State};
-use rustls::pki_types::CertificateDer;
 
 /// Makes a join token end with its maker.
 ///
@@ -29,15 +32,9 @@ pub(crate) async fn tie_join_token(
     };
     if let Some(tls) = tls.filter(|_| !caller.chain.is_empty()) {
         let path = tls.path(&caller.chain)?;
-        // A root is not revoked by its own list, where its serial number may be another's.
-        let issued = path
-            .iter()
-            .filter(|c| !c.is_self_issued() || **c == path[0]);
-        maker.certificates = issued.map(|c| tag(&c.issuer, &c.serial)).collect();
-        let keys = path
-            .iter()
-            .map(|c| key_digest(&CertificateDer::from(&c.der[..])));
-        maker.keys = keys.flatten().collect();
+        let tags = revocable(&path).map(|c| tag(&c.issuer, &c.serial));
+        maker.certificates = tags.collect();
+        maker.keys = keys(&path).collect();
     }
     tie(node, digest, maker).await
 }

@@ -18,6 +18,7 @@ use evergate_ike::{
 };
 use evergate_interconnect::tls::{is_arbiters, key_digest, names};
 use evergate_member::cluster::MemberContext;
+use evergate_model::KeyDigest;
 use evergate_state::ApiRole;
 use rustls::{
     RootCertStore, ServerConfig,
@@ -116,6 +117,17 @@ impl Trust {
     }
 }
 
+/// The certificates of a path that a CRL can revoke. A root is not revoked by its own list, where
+/// its serial number may be another's.
+pub(super) fn revocable(path: &[Certificate]) -> impl Iterator<Item = &Certificate> {
+    (path.iter()).filter(|c| !c.is_self_issued() || **c == path[0])
+}
+
+/// The digests of the keys in a path.
+pub(super) fn keys(path: &[Certificate]) -> impl Iterator<Item = KeyDigest> {
+    (path.iter()).filter_map(|c| key_digest(&CertificateDer::from(&c.der[..])))
+}
+
 impl ApiTls {
     /// Reads the files.
     pub(crate) fn new(config: &AdminConfig) -> anyhow::Result<Self> {
@@ -200,15 +212,10 @@ impl ApiTls {
     ) -> Result<Caller, AdminError> {
         let path = self.path(chain)?;
         let own = &path[0].der;
-        // A root is not revoked by its own list, where its serial number may be another's.
-        let mut issued = path.iter().filter(|c| !c.is_self_issued() || c.der == *own);
-        if issued.any(|c| revocations::is_revoked(node, &self.crls, c)) {
+        if revocable(&path).any(|c| revocations::is_revoked(node, &self.crls, c)) {
             return Err(refused(&CertificateError::Revoked));
         }
-        let mut keys = path
-            .iter()
-            .filter_map(|c| key_digest(&CertificateDer::from(&c.der[..])));
-        if keys.any(|key| node.replica.read(|state| state.distrusts(key))) {
+        if keys(&path).any(|key| node.replica.read(|state| state.distrusts(key))) {
             return Err(AdminError::Unauthenticated(
                 "the certificate is refused: a host that was removed from the cluster has the key of its CA. Use a token from `ctl token create` on a member, or another CA".into(),
             ));

@@ -147,7 +147,8 @@ fn is_release(rest: &[u8]) -> bool {
 }
 
 impl Crl {
-    /// Parses a CRL from DER or PEM.
+    /// Parses a CRL as a policy stores it: in DER, or as one plain section of PEM. Files in other
+    /// forms pass `evergate_files` first.
     ///
     /// # Errors
     /// If the input is not a CRL, or is an indirect one.

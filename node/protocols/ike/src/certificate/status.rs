@@ -49,7 +49,8 @@ pub enum StatusSource {
 }
 
 impl StatusSource {
-    pub(super) const ALL: [Self; 2] = [Self::Crl, Self::Ocsp];
+    /// Every source.
+    pub const ALL: [Self; 2] = [Self::Crl, Self::Ocsp];
 }
 
 /// A verified statement about one certificate. All times are those of the calendar.
@@ -73,7 +74,7 @@ pub struct CertificateStatus {
 
 impl CertificateStatus {
     /// Orders the statements of one source. Dates are whole seconds, so a revocation wins a tie.
-    pub(super) fn rank(&self) -> (UnixMillis, bool) {
+    pub fn rank(&self) -> (UnixMillis, bool) {
         (self.as_of, self.revoked)
     }
 

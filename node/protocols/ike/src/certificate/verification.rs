@@ -144,6 +144,8 @@ pub struct RevocationSources {
     pub held_crls: Vec<Arc<Vec<u8>>>,
     /// The certificates whose status is needed.
     pub certificates: Vec<CertificateRef>,
+    /// The public keys of their issuers, which sign the CRLs.
+    pub issuer_keys: Vec<Vec<u8>>,
 }
 
 impl RevocationSources {
@@ -162,6 +164,8 @@ impl RevocationSources {
         let crl_uris = add(&mut self.crl_uris, more.crl_uris);
         let certificates = add(&mut self.certificates, more.certificates);
         let held_crls = add(&mut self.held_crls, more.held_crls);
+        // A new key comes only with a new certificate.
+        add(&mut self.issuer_keys, more.issuer_keys);
         inquiries || crl_uris || held_crls || certificates
     }
 }
@@ -483,6 +487,7 @@ pub(super) fn revocation_sources(
         certificates: links()
             .map(|(certificate, issuer)| CertificateRef::of(certificate, issuer))
             .collect(),
+        issuer_keys: issuers.iter().map(|issuer| issuer.spki.clone()).collect(),
     };
     let none = sources.held_crls.is_empty()
         && sources.ocsp_queries.is_empty()

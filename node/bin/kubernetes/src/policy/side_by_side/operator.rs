@@ -278,3 +278,24 @@ fn a_rollback_undoes_only_what_the_operator_has_done() {
     cluster.reconcile(&[site("a", 1)]);
     assert!(!cluster.policy().connections[0].disabled);
 }
+
+#[test]
+fn a_user_who_would_revive_old_certificates_waits_alone_until_the_name_is_free() {
+    let cluster = Cluster::new();
+    let ca = pki::authority().unwrap();
+    cluster.set_file("tls/ca.crt", &ca.certificate);
+    let by_certificate = tables("people", 1)
+        .replace("id = 'people.test'", "auth = 'pubkey'\nlocal.auth = 'psk'")
+        + "[authorities.ca]\ncacert = 'secrets/tls/ca.crt'\n";
+    let people = || config_map("m", &by_certificate);
+    let erin = || user("erin", "erin", "there");
+    assert_eq!(cluster.reconcile(&[people(), erin()]), BTreeMap::new());
+    cluster.reconcile(&[people()]);
+    let again = [people(), erin(), site("b", 2)];
+    let rejections = cluster.reconcile(&again);
+    assert_eq!(Vec::from_iter(rejections.keys()), [&1]);
+    assert!(rejections[&1].reason.contains("ctl user forget"));
+    assert_eq!(cluster.names(CONNECTIONS), "people b");
+    cluster.commit(vec![Command::LiftBar("erin".to_owned())]);
+    assert_eq!(cluster.reconcile(&again), BTreeMap::new());
+}

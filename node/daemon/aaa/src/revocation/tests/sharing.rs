@@ -39,15 +39,6 @@ fn member(
     (own, AbortOnDropHandle::new(keeper))
 }
 
-async fn until(is_met: impl Fn() -> bool) {
-    let waiting = async {
-        while !is_met() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(60), waiting).await.unwrap();
-}
-
 /// Whether a directory has this CRL, and no other.
 fn has_only(directory: &Path, crl: &[u8]) -> bool {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -69,14 +60,14 @@ async fn a_verified_list_reaches_all_members_and_outlasts_them_and_its_server() 
 
     // Nothing is shared before a login has verified the list. That one vouches for the next.
     std::fs::write(&published, &old).unwrap();
-    let found = first.crls.at(&uris, NOW).await;
+    let found = first.crls.at(&uris, &[], NOW).await;
     assert!(first.crls.verified().is_empty());
     assert!(found[0].is_signed_by(&key.subject_public_key_info()));
     first.examined.notify_one();
     until(|| has_only(&second_dir, &old)).await;
     std::fs::write(&published, &new).unwrap();
     first.refresh(NOW).await;
-    first.crls.at(&uris, NOW).await;
+    first.crls.at(&uris, &[], NOW).await;
     until(|| has_only(&first_dir, &new) && has_only(&second_dir, &new)).await;
 
     // After a restart the server replays the old list.
@@ -89,12 +80,12 @@ async fn a_verified_list_reaches_all_members_and_outlasts_them_and_its_server() 
         .wait_for(|so| *so)
         .await
         .unwrap();
-    let found = restarted.crls.at(&uris, NOW).await;
+    let found = restarted.crls.at(&uris, &[], NOW).await;
     assert!(found.iter().any(|crl| crl.der() == new));
 
     // A member that can get the new list from nobody knows that the old one is outdated.
     let (alone, _keeper) = member(&log, &third_dir, None);
-    let found = alone.crls.at(&uris, NOW).await;
+    let found = alone.crls.at(&uris, &[], NOW).await;
     let in_force = log.0.lock().crls().to_vec();
     assert!(found.len() == 1 && alone.crls.outdated(&in_force) == found);
 }
