@@ -208,9 +208,11 @@ fn a_server_elsewhere_cannot_redirect_a_member_to_itself() -> Result<()> {
     let server = Server::start(&trio, &pki, &peer)?;
     server.listen(&trio, "peer1", ELSEWHERE)?;
     let owner = trio.active(G)?;
-    is_refused(&trio)?;
-    let log = trio.members[owner].log()?;
-    ensure!(log.contains("redirects to 127.0.0.1, which is further inside"));
+    refused(trio.peer.initiate_within(C1, 3))?;
+    until(secs(20), "the redirect is refused", || {
+        let log = trio.members[owner].log()?;
+        Ok(log.contains("redirects to 127.0.0.1, which is further inside"))
+    })?;
     trio.lab.passed();
     Ok(())
 }
