@@ -211,10 +211,26 @@ fn a_server_elsewhere_cannot_redirect_a_member_to_itself() -> Result<()> {
     refused(trio.peer.initiate_within(C1, 3))?;
     until(secs(20), "the redirect is refused", || {
         let log = trio.members[owner].log()?;
-        Ok(log.contains("redirects to 127.0.0.1, which is further inside"))
+        Ok(log.contains(&format!("redirects to http://{SERVER}/base, which")))
     })?;
-    trio.lab.passed();
-    Ok(())
+    let alert_is = |trio: &Trio, is_up: bool| {
+        until(secs(60), "the alert follows", || {
+            let (alerts, _) = trio.members[owner].diagnosis(&["alerts"])?;
+            Ok(alerts.contains("revocation-unavailable") == is_up)
+        })
+    };
+    alert_is(&trio, true)?;
+
+    // The advice cures it, and an address that nobody needs is no outage.
+    trio.peer.forget(C1)?;
+    let mirror = format!("crl_uris=http://{SERVER}/base");
+    trio.members[owner].ctl(&["set", "authority", C1, &mirror])?;
+    trio.up(G)?;
+    alert_is(&trio, false)?;
+    server.fail()?;
+    trio.members[owner].ctl(&["reload"])?;
+    alert_is(&trio, true)?;
+    trio.finish().map(drop)
 }
 
 #[drill(finds("status", Invariant::Refusals))]

@@ -121,7 +121,7 @@ pub(super) async fn run(
             let policy = &done.get_ref().policy;
             let text = format!(
                 "{policy}\nthe member reads its keys and TLS files again; its log shows the \
-                 result\n"
+                 result\nit also asks CAs and DNS anew about the tunnels that it serves itself\n"
             );
             Ok(arguments.show(done.get_ref(), text))
         }

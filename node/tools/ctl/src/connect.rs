@@ -52,7 +52,12 @@ pub(super) struct RemoteArgs {
     #[arg(long, global = true, env = "EVERGATE_KEY")]
     key: Option<PathBuf>,
     /// File with a token, instead of a certificate
-    #[arg(long, global = true, env = "EVERGATE_TOKEN_FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "EVERGATE_TOKEN_FILE",
+        hide_env_values = true
+    )]
     token_file: Option<PathBuf>,
 }
 

@@ -49,6 +49,8 @@ struct Place {
     copies: Vec<(CrlRecord, Arc<Crl>)>,
     /// Why the last fetch gave nothing current, and the time of that fetch.
     failure: Option<(String, UnixMillis)>,
+    /// Whether other sources make up for that failure, which is then no outage.
+    is_spare: bool,
 }
 
 impl Place {
@@ -131,6 +133,53 @@ impl CrlCache {
         self.refreshed.notify_waiters();
     }
 
+    /// Those of these URIs that give nothing current, and of the URIs of the delta CRLs that
+    /// `issuer_keys` have announced in `lists`.
+    pub(super) fn failing(
+        &self,
+        uris: &[String],
+        lists: &[Arc<Crl>],
+        issuer_keys: &[Vec<u8>],
+    ) -> Vec<String> {
+        let is_issuers = |key: &[u8]| issuer_keys.iter().any(|own| own == key);
+        let own = lists
+            .iter()
+            .filter(|crl| crl.signer().is_some_and(is_issuers));
+        let all = uris.iter().chain(own.flat_map(|crl| crl.delta_uris()));
+        let places = self.places.lock();
+        let fails = |uri: &&String| places.get(*uri).is_some_and(|p| p.failure.is_some());
+        all.filter(fails).cloned().collect()
+    }
+
+    /// The CRLs of the URIs whose last fetch has succeeded.
+    pub(super) fn current(&self) -> Vec<Arc<Crl>> {
+        let places = self.places.lock();
+        let working = places.values().filter(|place| place.failure.is_none());
+        working.flat_map(Place::lists).collect()
+    }
+
+    /// Notes whether other sources make up for a failing URI. A spare one is seldom tried, since
+    /// logins would wait for it.
+    pub(super) async fn set_spare(&self, uri: &str, is_spare: bool) {
+        let mut was_spare = is_spare;
+        self.change(uri, |place| {
+            was_spare = std::mem::replace(&mut place.is_spare, is_spare);
+        });
+        if was_spare != is_spare
+            && let Some(entry) = self.entry(uri)
+        {
+            let mut entry = entry.lock().await;
+            entry.due = entry.value.looked + self.back_off(uri);
+        }
+    }
+
+    fn back_off(&self, uri: &str) -> Duration {
+        match self.places.lock().get(uri).is_some_and(|p| p.is_spare) {
+            true => REFRESH,
+            false => BACK_OFF,
+        }
+    }
+
     async fn with_deltas(
         &self,
         uri: &str,
@@ -180,7 +229,7 @@ impl CrlCache {
                 log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
                 let text = format!("the CRL at {uri} cannot be fetched: {e}");
                 self.change(uri, |place| place.failure = Some((text, now)));
-                return now + BACK_OFF;
+                return now + self.back_off(uri);
             }
         };
         if cached.hash != hash {
@@ -209,7 +258,8 @@ impl CrlCache {
     /// gone.
     pub(super) fn failures(&self, now: UnixMillis) -> Vec<String> {
         let places = self.places.lock();
-        let all = places.values().filter_map(|place| place.failure.as_ref());
+        let needed = places.values().filter(|place| !place.is_spare);
+        let all = needed.filter_map(|place| place.failure.as_ref());
         let recent = all.filter(|(_, looked)| now <= *looked + REFRESH);
         recent.map(|(text, _)| text.clone()).collect()
     }
@@ -283,6 +333,7 @@ impl CrlCache {
         let mut places = self.places.lock();
         let place = places.entry(uri.to_owned()).or_default();
         change(place);
+        place.is_spare &= place.failure.is_some();
         let lists = place.lists();
         if lists.is_empty() && place.failure.is_none() {
             places.remove(uri);

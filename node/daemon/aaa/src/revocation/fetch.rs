@@ -9,7 +9,6 @@ use evergate_http::client::{self, RequestError, Stream};
 use evergate_tasks::Task;
 use hyper::{Method, Request, StatusCode, header};
 use std::{
-    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -52,7 +51,7 @@ pub(super) enum FetchError {
     #[error(
         "the server redirects to {0}, which is further inside our networks than the server; if that is intended, name the destination in crl_uris or ocsp_uris of an authority"
     )]
-    Inwards(IpAddr),
+    Inwards(String),
 }
 
 /// Content type and body of a POST.
@@ -152,10 +151,9 @@ impl Fetcher {
         let host = host.trim_matches(['[', ']']);
         let port = url.port_or_known_default().ok_or(FetchError::Uri)?;
         let tcp = self.connections.connect(host.to_owned(), port).await?;
-        let server = tcp.peer_addr()?.ip();
-        let reach = Reach::of(server, tcp.local_addr()?.ip());
+        let reach = Reach::of(tcp.peer_addr()?.ip(), tcp.local_addr()?.ip());
         if reach < least {
-            return Err(FetchError::Inwards(server));
+            return Err(FetchError::Inwards(url.to_string()));
         }
         let stream = if has_tls {
             self.secured(host, tcp).await.map_err(FetchError::Tls)?

@@ -12,6 +12,7 @@ mod fetch;
 mod held;
 mod ocsp;
 mod reach;
+mod substitutes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod uncommitted;
@@ -30,6 +31,7 @@ use fetch::Fetcher;
 use held::HeldCrls;
 use ocsp::OcspCache;
 use std::{sync::Arc, time::Duration};
+use substitutes::Substitutes;
 use tokio::sync::{Notify, watch};
 use uncommitted::UncommittedStatuses;
 
@@ -66,6 +68,7 @@ pub(crate) struct Evidence {
     outdated: Vec<Arc<Crl>>,
     held: Vec<Arc<Crl>>,
     answers: Vec<CertificateStatus>,
+    substitutes: Option<Substitutes>,
 }
 
 /// The result of a check.
@@ -73,6 +76,8 @@ pub(crate) struct Findings {
     result: Result<(), CertificateError>,
     statuses: Vec<CertificateStatus>,
     complaints: Vec<(CertificateRef, Vec<String>)>,
+    /// The failing URIs of CRLs, and whether other sources make up for them.
+    spare: Vec<(String, bool)>,
 }
 
 impl Revocations {
@@ -120,12 +125,15 @@ impl Revocations {
         }
         let fetched = self.crls.at(&uris, &sources.issuer_keys, now).await;
         let in_force = self.log.read(|state| Arc::clone(state.crls()));
-        Evidence {
+        let mut evidence = Evidence {
             outdated: self.crls.outdated(&in_force),
             fetched,
             held,
             answers,
-        }
+            substitutes: None,
+        };
+        evidence.substitutes = self.substitutes(sources, &evidence, now);
+        evidence
     }
 
     /// What the cluster has about the certificates, and the responses of OCSP where it has no
@@ -141,16 +149,20 @@ impl Revocations {
                 .flat_map(|c| state.statuses().about(*c))
                 .collect()
         });
-        let reloaded_at = *self.reloaded_at.lock();
-        let is_recent = |status: &CertificateStatus| {
-            status.source == StatusSource::Ocsp
-                && status.checked > reloaded_at
-                && (status.checked..status.until.min(status.checked + REFRESH)).contains(&now)
-        };
         let mut queries = sources.ocsp_queries.clone();
-        queries.retain(|query| !all.iter().any(|s| s.of == query.of && is_recent(s)));
+        queries.retain(|query| {
+            !all.iter()
+                .any(|s| s.of == query.of && self.is_recent(s, now))
+        });
         all.extend(self.responders.ask(&queries, now).await);
         all
+    }
+
+    /// Whether a status is a response of OCSP that is not due yet.
+    fn is_recent(&self, status: &CertificateStatus, now: UnixMillis) -> bool {
+        status.source == StatusSource::Ocsp
+            && status.checked > *self.reloaded_at.lock()
+            && (status.checked..status.until.min(status.checked + REFRESH)).contains(&now)
     }
 
     /// Tells the cluster what a check has found, and returns the result of that check.
@@ -161,6 +173,9 @@ impl Revocations {
     ) -> Result<(), CertificateError> {
         self.examined.notify_one();
         self.complaints.note(findings.complaints, now);
+        for (uri, is_spare) in &findings.spare {
+            self.crls.set_spare(uri, *is_spare).await;
+        }
         self.uncommitted.report(findings.statuses).await;
         findings.result
     }
@@ -215,6 +230,7 @@ impl Evidence {
         self.with(|known| Findings {
             result: check.run(known, now),
             complaints: check.complaints(known, now),
+            spare: (self.substitutes.as_ref()).map_or_default(|others| others.judge(check, now)),
             statuses,
         })
     }

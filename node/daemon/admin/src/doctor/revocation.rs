@@ -39,13 +39,13 @@ pub(super) async fn findings(
         Some(Connection { name, .. }) => (
             Severity::Error,
             format!(
-                "{what}: connection {name:?} refuses peers that have had no status, and the others when theirs has ended, under \"ifuri\" {} hours after that",
+                "{what}: connection {name:?} admits a peer only while its last status counts, which under \"ifuri\" is until {} hours after its end",
                 STATUS_GRACE.as_secs() / 3600
             ),
         ),
         None => (
             Severity::Warning,
-            format!("{what}: certificates revoked in the meantime are accepted"),
+            format!("{what}: revocations that are not known yet have no effect"),
         ),
     };
     failures

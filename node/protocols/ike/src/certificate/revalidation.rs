@@ -103,6 +103,12 @@ impl RevocationCheck {
         rejected.map_or(Ok(()), |(objection, _)| Err(objection))
     }
 
+    /// Whether the data has a status of every certificate that names a source of it.
+    pub fn is_answered_by(&self, known: RevocationData<'_>, now: UnixMillis) -> bool {
+        let objection = |link| known.objection(link, RevocationPolicy::IfUri, now);
+        !(self.links().filter_map(objection)).any(|objection| objection.is_status_unknown())
+    }
+
     /// What the CRLs say about the certificates.
     pub fn verdicts(&self, known: RevocationData<'_>, now: UnixMillis) -> Vec<CertificateStatus> {
         let verdicts = self.links().filter_map(|link| known.by_lists(link, now));

@@ -1,0 +1,62 @@
+//! Tells an outage from a failing address that nobody needs. Certificates often name a server that
+//! a gateway cannot reach, beside one that it can or a mirror in `crl_uris`. An alert that stood
+//! for ever would hide the real outages.
+
+use super::{Evidence, Revocations};
+use evergate_ike::certificate::{
+    CertificateStatus, Crl, RevocationCheck, RevocationData, RevocationSources,
+};
+use evergate_model::UnixMillis;
+use std::sync::Arc;
+
+/// The failing URIs that a CA has named for some paths, and the data of the sources that work.
+#[derive(Clone)]
+pub(super) struct Substitutes {
+    failing: Vec<String>,
+    crls: Vec<Arc<Crl>>,
+    answers: Vec<CertificateStatus>,
+}
+
+impl Revocations {
+    /// `None` if no such URI fails.
+    pub(super) fn substitutes(
+        &self,
+        sources: &RevocationSources,
+        evidence: &Evidence,
+        now: UnixMillis,
+    ) -> Option<Substitutes> {
+        let lists = [&evidence.fetched[..], &evidence.held].concat();
+        let mut failing = (self.crls).failing(&sources.crl_uris, &lists, &sources.issuer_keys);
+        // The operator can remove the policy's own URIs, and they may be of another CA.
+        failing.retain(|uri| {
+            let policy = self.log.read(|state| Arc::clone(state.policy()));
+            !policy.all_authorities().any(|ca| ca.crl_uris.contains(uri))
+        });
+        if failing.is_empty() {
+            return None;
+        }
+        let mut crls = self.crls.current();
+        crls.retain(|crl| evidence.fetched.contains(crl) && !evidence.outdated.contains(crl));
+        crls.extend_from_slice(&evidence.held);
+        let answers = evidence.answers.iter().filter(|s| self.is_recent(s, now));
+        Some(Substitutes {
+            failing,
+            crls,
+            answers: answers.copied().collect(),
+        })
+    }
+}
+
+impl Substitutes {
+    /// Each failing URI, and whether the check can do without it.
+    pub(super) fn judge(&self, check: &RevocationCheck, now: UnixMillis) -> Vec<(String, bool)> {
+        let known = RevocationData {
+            crls: &Vec::from_iter(self.crls.iter().map(|crl| &**crl)),
+            outdated: &[],
+            answers: &self.answers,
+        };
+        let is_spare = check.is_answered_by(known, now);
+        let each = self.failing.iter();
+        each.map(|uri| (uri.clone(), is_spare)).collect()
+    }
+}
