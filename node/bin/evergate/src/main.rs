@@ -18,7 +18,7 @@ use evergate_process::{
     exit::finish,
 };
 use evergate_setup as setup;
-use std::{env, ffi::OsString, process::ExitCode};
+use std::process::ExitCode;
 
 /// A clustered IKEv2/IPsec gateway.
 #[derive(Debug, Parser)]
@@ -65,35 +65,9 @@ enum CliCommand {
     Man(manual::ManArgs),
 }
 
-/// Whether an argument, or its value after `=`, is a key in PEM or Base64.
-fn has_key(argument: &str) -> bool {
-    // Fingerprints and pins are arguments by right. An Ed25519 key has 64 characters too.
-    let is_digest = |text: &str| text.len() < 64 || text.bytes().all(|c| c.is_ascii_hexdigit());
-    let is_key = |text: &str| !is_digest(text) && evergate_config::is_file_contents(text);
-    is_key(argument) || argument.split_once('=').is_some_and(|(_, v)| is_key(v))
-}
-
-/// The place at which a key stands for its path, if there is one. Errors and `--help` quote such
-/// values, and so does the audit log.
-fn misplaced_key() -> Option<&'static str> {
-    let is_key = |value: OsString| has_key(&value.to_string_lossy());
-    if env::args_os().any(is_key) {
-        return Some("an argument");
-    }
-    let mut variables = [
-        "EVERGATE_KEY",
-        "EVERGATE_CONSOLE_KEY",
-        "EVERGATE_PORTAL_KEY",
-    ]
-    .into_iter();
-    variables.find(|name| env::var_os(name).is_some_and(is_key))
-}
-
 fn main() -> ExitCode {
-    if let Some(place) = misplaced_key() {
-        return finish(Err(anyhow::anyhow!(
-            "{place} has a key or a certificate in it, expected the path of its file"
-        )));
+    if let Err(misplaced) = evergate_config::check_command_line() {
+        return finish(Err(misplaced.into()));
     }
     let line = Cli::command().mut_subcommand("ctl", ctl::group_by_task);
     let cli = Cli::from_arg_matches(&line.get_matches()).unwrap_or_else(|error| error.exit());
@@ -119,19 +93,11 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cli, has_key};
+    use super::Cli;
     use clap::CommandFactory;
 
     #[test]
     fn command_lines_are_as_clap_wants_them() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn the_shortest_key_is_told_from_a_fingerprint() {
-        // An Ed25519 key in PKCS #8, whose secret is all zeros.
-        let key = format!("{:A<64}", "MC4CAQAwBQYDK2VwBCIEI");
-        assert!(has_key(&key) && has_key(&format!("--key={key}")));
-        assert!(!has_key(&"7a".repeat(32)));
     }
 }

@@ -30,6 +30,9 @@ struct Cli {
 fn main() -> ExitCode {
     // `evergate check` and operators' monitors find a member by this name, however it was started.
     let _ = nix::sys::prctl::set_name(c"evergate");
+    if let Err(misplaced) = evergate_config::check_command_line() {
+        return finish(Err(misplaced.into()));
+    }
     match Cli::parse().command {
         DaemonCommand::Run(arguments) => run::run(&arguments),
         DaemonCommand::Fencer(arguments) => fencer::run(&arguments),

@@ -61,7 +61,7 @@ pub use ambiguity::Ambiguity;
 pub use bounds::{SyntaxError, parse_table};
 pub use document::{Config, file_schema, json_schema};
 pub use files::{NamedFiles, certificates_in};
-pub use misplaced::{is_file_contents, name_of_unreadable};
+pub use misplaced::{MisplacedKey, check_command_line, name_of_unreadable};
 pub use policy_tables::{
     PolicyTable, PresentTables, UnknownTable, export_connection, keep_entries,
 };

@@ -134,7 +134,8 @@ impl CrlCache {
     }
 
     /// Those of these URIs that give nothing current, and of the URIs of the delta CRLs that
-    /// `issuer_keys` have announced in `lists`.
+    /// `issuer_keys` have announced in `lists`. The policy's own URIs are never spare: the operator
+    /// can remove them, and they may be of another CA.
     pub(super) fn failing(
         &self,
         uris: &[String],
@@ -146,9 +147,16 @@ impl CrlCache {
             .iter()
             .filter(|crl| crl.signer().is_some_and(is_issuers));
         let all = uris.iter().chain(own.flat_map(|crl| crl.delta_uris()));
-        let places = self.places.lock();
-        let fails = |uri: &&String| places.get(*uri).is_some_and(|p| p.failure.is_some());
-        all.filter(fails).cloned().collect()
+        let fails = |uri: &&String| {
+            let places = self.places.lock();
+            places
+                .get(*uri)
+                .is_some_and(|place| place.failure.is_some())
+        };
+        let of_ca = all
+            .filter(fails)
+            .filter(|uri| !self.fetcher.is_configured(uri));
+        of_ca.cloned().collect()
     }
 
     /// The CRLs of the URIs whose last fetch has succeeded.
@@ -228,7 +236,13 @@ impl CrlCache {
             Err(e) => {
                 log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
                 let text = format!("the CRL at {uri} cannot be fetched: {e}");
-                self.change(uri, |place| place.failure = Some((text, now)));
+                let is_of_ca = !self.fetcher.is_configured(uri);
+                self.change(uri, |place| {
+                    // An address that has never worked is missed only once a check lacks a status.
+                    let is_new = place.failure.is_none() && place.lists().is_empty();
+                    place.is_spare = is_of_ca && (place.is_spare || is_new);
+                    place.failure = Some((text, now));
+                });
                 return now + self.back_off(uri);
             }
         };

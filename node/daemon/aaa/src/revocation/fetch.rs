@@ -70,6 +70,13 @@ impl Fetcher {
         Self { connections, log }
     }
 
+    /// Whether the policy has this URI of a CRL. Otherwise a CA has named it.
+    pub(super) fn is_configured(&self, uri: &str) -> bool {
+        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        let mut uris = policy.all_authorities().flat_map(|ca| &ca.crl_uris);
+        uris.any(|own| own == uri)
+    }
+
     /// Sends a GET and returns the response body, up to `limit` bytes.
     pub(super) async fn get(&self, uri: &str, limit: usize) -> Result<Vec<u8>, FetchError> {
         self.bounded(uri, None, limit).await

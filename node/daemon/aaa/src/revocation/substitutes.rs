@@ -25,13 +25,9 @@ impl Revocations {
         evidence: &Evidence,
         now: UnixMillis,
     ) -> Option<Substitutes> {
-        let lists = [&evidence.fetched[..], &evidence.held].concat();
-        let mut failing = (self.crls).failing(&sources.crl_uris, &lists, &sources.issuer_keys);
-        // The operator can remove the policy's own URIs, and they may be of another CA.
-        failing.retain(|uri| {
-            let policy = self.log.read(|state| Arc::clone(state.policy()));
-            !policy.all_authorities().any(|ca| ca.crl_uris.contains(uri))
-        });
+        let deltas = evidence.held.iter().flat_map(|crl| crl.delta_uris());
+        let uris = Vec::from_iter(sources.crl_uris.iter().chain(deltas).cloned());
+        let failing = (self.crls).failing(&uris, &evidence.fetched, &sources.issuer_keys);
         if failing.is_empty() {
             return None;
         }

@@ -217,6 +217,9 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
         server(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".to_vec()).await;
     let revocations = CrlCache::new(fetcher(), MAX_CRL);
     let uris = [uri];
+    revocations.at(&uris, &[], NOW).await;
+    assert!(revocations.failures(NOW).is_empty(), "nobody misses it yet");
+    revocations.set_spare(&uris[0], false).await;
     for later in [0, 1000, 29_000] {
         assert!(
             revocations
@@ -254,6 +257,7 @@ async fn files_are_read_again_when_they_change() {
     let uris = [format!("file:{}", path.display())];
     let revocations = CrlCache::new(fetcher(), MAX_CRL);
     assert!(revocations.at(&uris, &[], NOW).await.is_empty());
+    revocations.set_spare(&uris[0], false).await;
     std::fs::write(&path, list()).unwrap();
     let later = UnixMillis(NOW.0 + 31_000);
     let first = revocations.at(&uris, &[], later).await;

@@ -118,7 +118,7 @@ impl Value for PathBuf {
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         match node.get_ref().as_str() {
             // Messages quote paths, and this may be a private key.
-            Some(text) if crate::is_file_contents(text) => {
+            Some(text) if crate::misplaced::is_file_contents(text) => {
                 reader.mismatch(node, "the path of a file, not its contents")
             }
             Some(text) => Some(Self::from(text)),
