@@ -144,6 +144,13 @@ fn is_refused(trio: &Trio) -> Result<()> {
     has_nothing(&Spis::of(&trio.peer.sas()?).ike)
 }
 
+fn alert_is(member: &Member, is_raised: bool) -> Result<()> {
+    until(secs(60), "the alert follows", || {
+        let (alerts, _) = member.diagnosis(&["alerts"])?;
+        Ok(alerts.contains("revocation-unavailable") == is_raised)
+    })
+}
+
 /// `lists` is the number of CRLs that the certificate leads to.
 fn outlasts_the_server(name_source: fn(&mut CertificateParams), lists: usize) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
@@ -213,24 +220,36 @@ fn a_server_elsewhere_cannot_redirect_a_member_to_itself() -> Result<()> {
         let log = trio.members[owner].log()?;
         Ok(log.contains(&format!("redirects to http://{SERVER}/base, which")))
     })?;
-    let alert_is = |trio: &Trio, is_up: bool| {
-        until(secs(60), "the alert follows", || {
-            let (alerts, _) = trio.members[owner].diagnosis(&["alerts"])?;
-            Ok(alerts.contains("revocation-unavailable") == is_up)
-        })
-    };
-    alert_is(&trio, true)?;
+    alert_is(&trio.members[owner], true)?;
 
     // The advice cures it, and an address that nobody needs is no outage.
     trio.peer.forget(C1)?;
     let mirror = format!("crl_uris=http://{SERVER}/base");
     trio.members[owner].ctl(&["set", "authority", C1, &mirror])?;
     trio.up(G)?;
-    alert_is(&trio, false)?;
+    alert_is(&trio.members[owner], false)?;
     server.fail()?;
     trio.members[owner].ctl(&["reload"])?;
-    alert_is(&trio, true)?;
+    alert_is(&trio.members[owner], true)?;
     trio.finish().map(drop)
+}
+
+#[drill]
+fn the_alert_ends_with_the_outage_although_no_peer_comes() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, name_responder)?;
+    let mut trio = start(&pki, &peer)?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    server.fail()?;
+    let owner = trio.active(G)?;
+    refused(trio.peer.initiate_within(C1, 1))?;
+    alert_is(&trio.members[owner], true)?;
+    trio.peer.forget(C1)?;
+    server.publish("", 3)?;
+    trio.members[owner].ctl(&["reload"])?;
+    alert_is(&trio.members[owner], false)?;
+    trio.lab.passed();
+    Ok(())
 }
 
 #[drill(finds("status", Invariant::Refusals))]

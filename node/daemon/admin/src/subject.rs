@@ -155,7 +155,7 @@ subjects! {
     /// Peers with certificates are rejected, or revoked ones accepted. A CRL has expired or cannot
     /// be fetched. Or the API has no CRL, cannot read it, or cannot replicate all of it.
     Revocation = "revocation",
-        "Publish a current CRL, and make it reachable from every member.";
+        "Make a current CRL or the OCSP responder reachable from every member.";
     /// Logins get no answer, or sessions are not accounted. A [RADIUS](../people/radius.md) server
     /// does not answer this member, or the port for Disconnect and CoA requests is taken.
     Radius = "radius",

@@ -137,8 +137,10 @@ pub async fn start(
     Task::essential("radius").spawn_until(tasks, stop, radius);
     let applied = running.replica.follow(Topic::Cluster);
     let copies = member.state_dir.join(CRLS);
-    let sharing = Arc::clone(&running.credentials).share_revocations(copies, applied);
-    Task::essential("revocations").spawn_until(tasks, stop, sharing);
+    let clock = Arc::clone(&parts.local.clock);
+    let calendar = move || clock.calendar();
+    let keeping = Arc::clone(&running.credentials).keep_revocations(copies, applied, calendar);
+    Task::essential("revocations").spawn_until(tasks, stop, keeping);
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
         running.replica.clone(),

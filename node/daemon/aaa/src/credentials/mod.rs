@@ -76,18 +76,20 @@ impl MemberAuthenticator {
         }
     }
 
-    /// Tells the cluster of the CRLs and statuses that this member verifies, and keeps copies of
-    /// the cluster's CRLs in a directory. `applied` follows the state. Returns only when the log
-    /// has stopped.
-    pub async fn share_revocations(
+    /// Tells the cluster of the CRLs and statuses that this member verifies, keeps copies of the
+    /// cluster's CRLs in a directory, and tries failing servers again. `applied` follows the state,
+    /// and `calendar` tells the time. Returns only when the log has stopped.
+    pub async fn keep_revocations(
         self: Arc<Self>,
         directory: PathBuf,
         applied: watch::Receiver<u64>,
+        calendar: impl Fn() -> UnixMillis,
     ) {
         tokio::select! {
             biased;
             () = self.revocations.keep_copies(directory, applied) => {}
             () = self.revocations.uncommitted.commit() => {}
+            () = self.revocations.retry(calendar) => {}
         }
     }
 

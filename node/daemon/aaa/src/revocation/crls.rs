@@ -4,6 +4,7 @@ use super::{
     BACK_OFF, REFRESH,
     cache::{Entry, FetchCache, SharedEntry},
     fetch::{FetchError, Fetcher},
+    outage::Outage,
 };
 use aws_lc_rs::digest;
 use evergate_catalog::log;
@@ -47,13 +48,22 @@ struct Place {
     own: Vec<Arc<Crl>>,
     /// The CRLs that the cluster has, or had last, in force.
     copies: Vec<(CrlRecord, Arc<Crl>)>,
-    /// Why the last fetch gave nothing current, and the time of that fetch.
-    failure: Option<(String, UnixMillis)>,
+    /// Set if the last fetch gave nothing current.
+    failure: Option<Outage>,
     /// Whether other sources make up for that failure, which is then no outage.
     is_spare: bool,
 }
 
 impl Place {
+    fn fail(&mut self, why: String, now: UnixMillis) {
+        self.failure = Some(Outage::after(self.failure.take(), why, now));
+    }
+
+    /// The failure, unless nobody misses this place.
+    fn outage(&self, now: UnixMillis) -> Option<&Outage> {
+        (self.failure.as_ref()).filter(|outage| !self.is_spare && outage.matters(now))
+    }
+
     fn lists(&self) -> Vec<Arc<Crl>> {
         let copies = self.copies.iter().map(|(_, crl)| crl);
         let others = copies.filter(|copy| !self.own.contains(copy));
@@ -177,15 +187,30 @@ impl CrlCache {
             && let Some(entry) = self.entry(uri)
         {
             let mut entry = entry.lock().await;
-            entry.due = entry.value.looked + self.back_off(uri);
+            entry.due = self.next_attempt(uri, entry.value.looked);
         }
     }
 
-    fn back_off(&self, uri: &str) -> Duration {
-        match self.places.lock().get(uri).is_some_and(|p| p.is_spare) {
-            true => REFRESH,
-            false => BACK_OFF,
-        }
+    /// The time at which a URI is due after a failure.
+    fn next_attempt(&self, uri: &str, failed_at: UnixMillis) -> UnixMillis {
+        let places = self.places.lock();
+        let needed = places.get(uri).filter(|place| !place.is_spare);
+        let back_off = needed.map_or(REFRESH, |place| {
+            (place.failure.as_ref()).map_or(BACK_OFF, |outage| outage.back_off(failed_at))
+        });
+        failed_at + back_off
+    }
+
+    /// Tries the URIs with an outage again, if they are due.
+    pub(super) async fn retry(&self, now: UnixMillis) {
+        let uris: Vec<String> = {
+            let places = self.places.lock();
+            let missed = places
+                .iter()
+                .filter(|(_, place)| place.outage(now).is_some());
+            missed.map(|(uri, _)| uri.clone()).collect()
+        };
+        join_all(uris.iter().map(|uri| self.fetch_if_due(uri, now, false))).await;
     }
 
     async fn with_deltas(
@@ -213,8 +238,17 @@ impl CrlCache {
         lists
     }
 
-    /// The CRLs of one URI. It is fetched if it is due, or sooner if it `is_behind`.
+    /// The CRLs of one URI, for a check or an SA that needs them.
     async fn one(&self, uri: &str, now: UnixMillis, is_behind: bool) -> Vec<Arc<Crl>> {
+        self.fetch_if_due(uri, now, is_behind).await;
+        if let Some(outage) = (self.places.lock().get_mut(uri)).and_then(|p| p.failure.as_mut()) {
+            outage.needed_at = now;
+        }
+        self.lists(uri)
+    }
+
+    /// Fetches from a URI if it is due, or sooner if it `is_behind`.
+    async fn fetch_if_due(&self, uri: &str, now: UnixMillis, is_behind: bool) {
         if let Some(entry) = self.entry(uri) {
             let mut entry = entry.lock().await;
             let Entry { value: cached, due } = &mut *entry;
@@ -224,7 +258,6 @@ impl CrlCache {
                 *due = self.fetch(uri, cached, now).await;
             }
         }
-        self.lists(uri)
     }
 
     /// Fetches a CRL, and returns the time of the next fetch. After a failure the previous CRL
@@ -241,9 +274,9 @@ impl CrlCache {
                     // An address that has never worked is missed only once a check lacks a status.
                     let is_new = place.failure.is_none() && place.lists().is_empty();
                     place.is_spare = is_of_ca && (place.is_spare || is_new);
-                    place.failure = Some((text, now));
+                    place.fail(text, now);
                 });
-                return now + self.back_off(uri);
+                return self.next_attempt(uri, now);
             }
         };
         if cached.hash != hash {
@@ -262,20 +295,20 @@ impl CrlCache {
             let hours = now.since(next).as_secs() / 3600;
             format!("the CRL at {uri} expired {hours} h ago, and there is no newer one")
         });
-        self.change(uri, |place| place.failure = failure.map(|text| (text, now)));
+        self.change(uri, |place| match failure {
+            Some(text) => place.fail(text, now),
+            None => place.failure = None,
+        });
         (cached.crl, cached.hash) = (Some(crl), hash);
         let until = now + if is_http(uri) { REFRESH } else { REREAD };
         next.map_or(until, |next| until.min(next.max(now + BACK_OFF)))
     }
 
-    /// Describes problems with the CRLs. Skips CRLs that were unused for an hour, whose CA may be
-    /// gone.
+    /// Describes the outages.
     pub(super) fn failures(&self, now: UnixMillis) -> Vec<String> {
         let places = self.places.lock();
-        let needed = places.values().filter(|place| !place.is_spare);
-        let all = needed.filter_map(|place| place.failure.as_ref());
-        let recent = all.filter(|(_, looked)| now <= *looked + REFRESH);
-        recent.map(|(text, _)| text.clone()).collect()
+        let all = places.values().filter_map(|place| place.outage(now));
+        all.map(|outage| outage.why.clone()).collect()
     }
 
     /// The CRLs that this member has fetched and verified, each with its record for the cluster.

@@ -11,6 +11,7 @@ mod crls;
 mod fetch;
 mod held;
 mod ocsp;
+mod outage;
 mod reach;
 mod substitutes;
 #[cfg(test)]
@@ -32,14 +33,18 @@ use held::HeldCrls;
 use ocsp::OcspCache;
 use std::{sync::Arc, time::Duration};
 use substitutes::Substitutes;
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
 use uncommitted::UncommittedStatuses;
 
 evergate_catalog::limits! {
     /// Maximum cache time of a fetched CRL or OCSP response. New revocations should take effect
     /// soon.
     const REFRESH: Duration = Duration::from_secs(3600);
-    /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
+    /// Longest delay before a failed server of CRLs or OCSP is tried again. Rejected peers retry
+    /// immediately.
     const BACK_OFF: Duration = Duration::from_secs(30);
 }
 
@@ -161,7 +166,7 @@ impl Revocations {
     /// Whether a status is a response of OCSP that is not due yet.
     fn is_recent(&self, status: &CertificateStatus, now: UnixMillis) -> bool {
         status.source == StatusSource::Ocsp
-            && status.checked > *self.reloaded_at.lock()
+            && status.checked >= *self.reloaded_at.lock()
             && (status.checked..status.until.min(status.checked + REFRESH)).contains(&now)
     }
 
@@ -186,6 +191,17 @@ impl Revocations {
         self.crls.refresh().await;
         self.responders.refresh().await;
         self.reloads.send_replace(());
+    }
+
+    /// Tries failing servers again, so that an outage ends even if no peer comes. `calendar` tells
+    /// the time. Never returns.
+    pub(crate) async fn retry(&self, calendar: impl Fn() -> UnixMillis) {
+        let mut reloads = self.reloads();
+        loop {
+            let _ = timeout(BACK_OFF, reloads.changed()).await;
+            let now = calendar();
+            tokio::join!(self.crls.retry(now), self.responders.retry(now));
+        }
     }
 
     /// Changes with each [refresh](Self::refresh).

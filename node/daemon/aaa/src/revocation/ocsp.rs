@@ -7,6 +7,7 @@ use super::{
     BACK_OFF, REFRESH,
     cache::FetchCache,
     fetch::{FetchError, Fetcher},
+    outage::Outage,
 };
 use evergate_catalog::log;
 use evergate_ike::certificate::{
@@ -28,8 +29,8 @@ evergate_catalog::limits! {
 pub(super) struct OcspCache {
     fetcher: Fetcher,
     entries: FetchCache<CertificateRef, Option<CertificateStatus>, MAX_ANSWERS>,
-    /// The responders whose last query has failed, with the reason and the time.
-    failing: Mutex<BTreeMap<String, (String, UnixMillis)>>,
+    /// The responders whose last query has failed, with that query.
+    failing: Mutex<BTreeMap<String, (Outage, OcspQuery)>>,
 }
 
 impl OcspCache {
@@ -49,7 +50,23 @@ impl OcspCache {
         now: UnixMillis,
     ) -> Vec<CertificateStatus> {
         let all = join_all(queries.iter().map(|query| self.one(query, now))).await;
+        let mut failing = self.failing.lock();
+        for uri in queries.iter().flat_map(|query| &query.uris) {
+            if let Some((outage, _)) = failing.get_mut(uri) {
+                outage.needed_at = now;
+            }
+        }
         all.into_iter().flatten().collect()
+    }
+
+    /// Repeats the failed query of each responder with an outage, if it is due.
+    pub(super) async fn retry(&self, now: UnixMillis) {
+        let queries: Vec<OcspQuery> = {
+            let mut failing = self.failing.lock();
+            failing.retain(|_, (outage, _)| outage.matters(now));
+            failing.values().map(|(_, query)| query.clone()).collect()
+        };
+        join_all(queries.iter().map(|query| self.one(query, now))).await;
     }
 
     /// Makes every entry due.
@@ -59,11 +76,9 @@ impl OcspCache {
 
     /// Describes the responders that were needed lately, and have failed.
     pub(super) fn failures(&self, now: UnixMillis) -> Vec<String> {
-        let mut failing = self.failing.lock();
-        failing.retain(|_, (_, at)| now <= *at + REFRESH);
-        let all = failing.iter();
-        all.map(|(uri, (why, _))| format!("the OCSP responder at {uri} gives no status: {why}"))
-            .collect()
+        let failing = self.failing.lock();
+        let all = failing.values().filter(|(outage, _)| outage.matters(now));
+        all.map(|(outage, _)| outage.why.clone()).collect()
     }
 
     async fn one(&self, query: &OcspQuery, now: UnixMillis) -> Option<CertificateStatus> {
@@ -91,7 +106,12 @@ impl OcspCache {
                 // Keep the previous response: its age is judged where it is used.
                 Err(e) => {
                     log!(OcspFailed, uri, "OCSP query failed: {e}");
-                    (self.failing.lock()).insert(uri.clone(), (e.to_string(), now));
+                    let why = format!("the OCSP responder at {uri} gives no status: {e}");
+                    let mut failing = self.failing.lock();
+                    let earlier = failing.remove(uri).map(|(outage, _)| outage);
+                    let outage = Outage::after(earlier, why, now);
+                    entry.due = now + outage.back_off(now);
+                    failing.insert(uri.clone(), (outage, query.clone()));
                 }
             }
         }

@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    time::timeout,
 };
 
 const MAX_CRL: usize = 100_000;
@@ -220,7 +219,7 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
     revocations.at(&uris, &[], NOW).await;
     assert!(revocations.failures(NOW).is_empty(), "nobody misses it yet");
     revocations.set_spare(&uris[0], false).await;
-    for later in [0, 1000, 29_000] {
+    for later in [0, 1000, 1999] {
         assert!(
             revocations
                 .at(&uris, &[], UnixMillis(NOW.0 + later))
@@ -229,11 +228,20 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
         );
     }
     assert_eq!(count.load(Ordering::SeqCst), 1);
-    revocations.at(&uris, &[], UnixMillis(NOW.0 + 31_000)).await;
-    assert_eq!(count.load(Ordering::SeqCst), 2);
+    // The retransmissions of strongSwan, and then a login that comes too early.
+    for (later, requests) in [(4, 2), (11, 3), (24, 4), (48, 5), (77, 5)] {
+        let now = NOW + Duration::from_secs(later);
+        revocations.at(&uris, &[], now).await;
+        assert_eq!(count.load(Ordering::SeqCst), requests);
+    }
+    // Our own attempts do not keep the outage alive.
+    for later in [3000, 7000] {
+        revocations.retry(NOW + Duration::from_secs(later)).await;
+        assert_eq!(count.load(Ordering::SeqCst), 6);
+    }
     let failures = |later: u64| revocations.failures(UnixMillis(NOW.0 + later)).len();
-    assert_eq!(failures(32_000), 1);
-    assert_eq!(failures(7_200_000), 0, "nobody needs it any more");
+    assert_eq!(failures(3_600_000), 1);
+    assert_eq!(failures(3_700_000), 0, "nobody needs it any more");
 }
 
 #[tokio::test]

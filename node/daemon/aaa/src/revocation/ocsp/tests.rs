@@ -33,16 +33,21 @@ async fn every_responder_is_asked_once_and_then_rests() {
         let first = asked_first.load(Ordering::SeqCst);
         (first, asked_second.load(Ordering::SeqCst))
     };
-    for later in [0, 1000, 29_000] {
+    for later in [0, 1000, 1999] {
         let now = UnixMillis(NOW.0 + later);
         assert!(responders.ask(&inquiries, now).await.is_empty());
         // The refusal may be of the nonce.
         assert_eq!(count(), (2, 1));
         assert_eq!(responders.failures(now).len(), 2);
     }
-    let now = UnixMillis(NOW.0 + 31_000);
+    let now = UnixMillis(NOW.0 + 4000);
     assert!(responders.ask(&inquiries, now).await.is_empty());
     assert_eq!(count(), (4, 2));
+    // Our own attempts do not keep the outage alive.
+    for later in [3_000_000, 3_700_000] {
+        responders.retry(UnixMillis(NOW.0 + later)).await;
+        assert_eq!(count(), (6, 3));
+    }
 }
 
 #[tokio::test]
