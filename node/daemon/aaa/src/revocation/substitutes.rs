@@ -4,7 +4,7 @@
 
 use super::{Evidence, Revocations};
 use evergate_ike::certificate::{
-    CertificateStatus, Crl, RevocationCheck, RevocationData, RevocationSources,
+    CertificateStatus, Crl, RevocationCheck, RevocationData, RevocationSources, StatusSource,
 };
 use evergate_model::UnixMillis;
 use std::sync::Arc;
@@ -34,7 +34,9 @@ impl Revocations {
         let mut crls = self.crls.current();
         crls.retain(|crl| evidence.fetched.contains(crl) && !evidence.outdated.contains(crl));
         crls.extend_from_slice(&evidence.held);
-        let answers = evidence.answers.iter().filter(|s| self.is_recent(s, now));
+        // A responder that fails meanwhile has an outage of its own.
+        let is_current = |s: &&CertificateStatus| s.source == StatusSource::Ocsp && now <= s.until;
+        let answers = evidence.answers.iter().filter(is_current);
         Some(Substitutes {
             failing,
             crls,
