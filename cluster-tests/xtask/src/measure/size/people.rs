@@ -30,7 +30,7 @@ const WITHDRAWALS: [(&str, &str); 3] = [
         "set user NAME password=another-password",
     ),
 ];
-/// The users of the member that the large one is compared with.
+/// The connected users of the member that the large one is compared with.
 const FEW: u32 = 100;
 /// Times that each user logs in and out in the soak.
 const PASSES: u32 = 5;
@@ -105,13 +105,14 @@ impl Gateway {
     }
 }
 
-/// The time from the start of `ctl` until the user's SA is gone, among many users and among few.
+/// The time from the start of `ctl` until the user's SA is gone, among many SAs and among few. Both
+/// members have all users, since a change of the policy has a cost of its own.
 pub(super) fn withdrawal(args: &Args, results: &mut Results) -> Result<Vec<Line>> {
     let sizes = [FEW, args.users];
     let cases = sizes.map(|users| format!("{users} users connected"));
     let mut crowds = Vec::new();
     for (users, case) in sizes.into_iter().zip(&cases) {
-        let mut gateway = Gateway::start(users)?;
+        let mut gateway = Gateway::start(args.users)?;
         let mut peers = gateway.bench("scale", 0..users)?;
         let up = peers.line(PATIENCE)?;
         ensure!(up["sas"] == users, "not all users logged in: {up}");
