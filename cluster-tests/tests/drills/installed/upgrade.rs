@@ -162,7 +162,8 @@ impl Company {
         let shown = (self.hosts).run("m1", "evergate ctl get connection partners")?;
         ensure!(shown.contains("revocation = \"relaxed\""), "{shown}");
         let said = self.hosts.run("m1", "evergate ctl doctor || true")?;
-        ensure!(said.contains("in connection \"partners\""), "{said}");
+        let names_it = |line: &str| line.contains("relaxed") && line.contains("\"partners\"");
+        ensure!(said.lines().any(names_it), "{said}");
         Ok(())
     }
 
