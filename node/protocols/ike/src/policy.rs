@@ -165,14 +165,43 @@ impl Policy {
     /// Whether two policies have the same [other tables](Self::other_tables), apart from the CRLs
     /// of their authorities. A CRL concerns only the SAs that it lists.
     pub fn has_other_tables_of(&self, other: &Self) -> bool {
-        let [own, others] = [self, other].map(|policy| {
-            let mut tables = policy.other_tables();
-            for authority in &mut tables.authorities {
-                authority.crl = None;
-            }
-            tables
-        });
-        own == others
+        // Several tasks ask at each change, and a copy of many access rules takes milliseconds.
+        let Self {
+            connections: _,
+            secrets: _,
+            users: _,
+            managed: _,
+            ppks,
+            private_keys,
+            acme,
+            authorities,
+            former_authorities,
+            pools,
+            interfaces,
+            retransmit,
+            radius,
+            gateways,
+            access,
+            alerts,
+            algorithms,
+        } = self;
+        let without_crl = |authority: &Authority| Authority {
+            crl: None,
+            ..authority.clone()
+        };
+        (authorities.iter().map(without_crl)).eq(other.authorities.iter().map(without_crl))
+            && *ppks == other.ppks
+            && *private_keys == other.private_keys
+            && *acme == other.acme
+            && *former_authorities == other.former_authorities
+            && *pools == other.pools
+            && *interfaces == other.interfaces
+            && *retransmit == other.retransmit
+            && *radius == other.radius
+            && *gateways == other.gateways
+            && *access == other.access
+            && *alerts == other.alerts
+            && *algorithms == other.algorithms
     }
 
     /// The names of the users whose entries differ in a later policy. `None` if the bars or rights
