@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -73,6 +73,9 @@ pub mod call_request {
         /// Requests a piece of a CRL that the replicated state names.
         #[prost(message, tag = "58")]
         CrlPiece(super::CrlPieceRequest),
+        /// Hands over revocations that the sender cannot commit.
+        #[prost(message, tag = "59")]
+        Backlog(super::Backlog),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -81,7 +84,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54, 55, 56, 57, 58"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -135,6 +138,8 @@ pub mod call_reply {
         KeyFile(super::KeyFileChange),
         #[prost(message, tag = "57")]
         CrlPiece(super::CrlPiece),
+        #[prost(message, tag = "58")]
+        Backlog(super::BacklogTaken),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -151,6 +156,14 @@ pub struct CrlPiece {
     #[prost(bytes = "vec", tag = "1")]
     pub bytes: ::prost::alloc::vec::Vec<u8>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backlog {
+    /// Commands, encoded as an entry of the log.
+    #[prost(bytes = "vec", tag = "1")]
+    pub entry: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BacklogTaken {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AddKey {

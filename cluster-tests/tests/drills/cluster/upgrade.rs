@@ -1,7 +1,7 @@
 //! Changes to a running cluster: its certificates and the program version.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Build, Gateway, MEMBERS, Pace, Rollout, Trio};
+use evergate_cluster_tests::cluster::{Build, Gateway, MEMBERS, OLDER, Pace, Rollout, Trio};
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
@@ -12,9 +12,6 @@ use serde_json::Value;
 use std::fs;
 
 const G: &str = "g1";
-
-/// Environment that makes a member act as release 0.2.0, which supports only format 2.
-const OLDER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "2")];
 
 /// Waits until all members have reloaded their files `times` times.
 fn read_again(trio: &mut Trio, times: usize) -> Result<()> {

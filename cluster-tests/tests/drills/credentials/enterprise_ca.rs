@@ -3,8 +3,8 @@
 
 use super::openssl::Files;
 use anyhow::ensure;
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
-use evergate_cluster_tests::connection::Auth;
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, OLDER, Pace, Trio, host};
+use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant::{Invariant, has_nothing, refused};
 use evergate_cluster_tests::member::Member;
@@ -267,6 +267,64 @@ fn a_successor_refuses_whom_the_owner_has_refused() -> Result<()> {
     server.fail()?;
     take_over(&mut trio)?;
     is_refused(&trio)?;
+    trio.finish().map(drop)
+}
+
+fn name_base(params: &mut CertificateParams) {
+    let uris = vec![format!("http://{SERVER}/base")];
+    params.crl_distribution_points = vec![CrlDistributionPoint { uris }];
+}
+
+/// A connection from 0.2.0 is `relaxed`, so it admits the peer of a forgotten revocation.
+#[drill]
+fn a_revocation_outlasts_its_member_before_an_upgrade_is_finalised() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let own = pki.issue("gw.test", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, name_base)?;
+    let relaxed = |c: &mut Connection| {
+        c.local_auth = Auth::pubkey(peer.clone());
+        c.remote_auth = Auth::pubkey(own.clone());
+        c.revocation = Some(("relaxed".to_owned(), Vec::new()));
+    };
+    let gateways = [Gateway::usual()];
+    let mut trio = Trio::start_with(Pace::Patient, Esp::InUdp, &gateways, relaxed, &OLDER)?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    server.publish(": >ca.index; revoke ca peer", 3)?;
+    is_refused(&trio)?;
+    server.fail()?;
+    take_over(&mut trio)?;
+    is_refused(&trio)?;
+    restart_all(&mut trio)?;
+    is_refused(&trio)?;
+
+    let has_backlog = |m: &Member| m.dir().join("state/revocations").exists();
+    ensure!(trio.members.iter().any(has_backlog));
+    trio.members[0].ctl(&["upgrade", "--finalize"])?;
+    until(secs(60), "the log has taken it all", || {
+        Ok(!trio.members.iter().any(has_backlog))
+    })?;
+    is_refused(&trio)?;
+    trio.finish().map(drop)
+}
+
+#[drill]
+fn a_crl_of_the_policy_does_not_hide_an_outage() -> Result<()> {
+    let pki = Pki::new("root", Key::P256)?;
+    let peer = pki.issue_with("peer1.test", Key::P256, name_base)?;
+    let mut trio = start(&pki, &peer)?;
+    let server = Server::start(&trio, &pki, &peer)?;
+    let owner = trio.active(G)?;
+    let [_, crl] = pki.revoke(&[])?;
+    let (ca, crl) = (peer.between.display(), crl.display());
+    let [ca, crl] = [format!("cacert={ca}"), format!("crl={crl}")];
+    trio.members[owner].ctl(&["add", "authority", "issuer", &ca, &crl])?;
+    trio.up(G)?;
+    server.fail()?;
+    trio.members[owner].ctl(&["reload"])?;
+    // The check of a login decides whether a failing address is needed.
+    logs_in_again(&mut trio)?;
+    trio.doctor_says(owner, &["/base cannot be fetched", "503"])?;
+    alert_is(&trio.members[owner], true)?;
     trio.finish().map(drop)
 }
 

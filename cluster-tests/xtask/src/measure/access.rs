@@ -117,6 +117,11 @@ impl People {
 
 /// The command for `evergate-bench` with these options, whose clients are the users of [`People`].
 pub(super) fn bench(lab: &Lab, gateway: &Certificate, options: &str) -> Result<Command> {
+    clients(lab, gateway, &format!("{options} --password {PASSWORD}"))
+}
+
+/// The same for any clients. Their credentials are among the options.
+pub(super) fn clients(lab: &Lab, gateway: &Certificate, options: &str) -> Result<Command> {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--", "ip", "netns", "exec"]);
     command.args([lab.namespace("peer1"), bench_binary()?]);
@@ -128,7 +133,6 @@ pub(super) fn bench(lab: &Lab, gateway: &Certificate, options: &str) -> Result<C
         "--remote-ts",
         "10.0.0.0/9",
     ]);
-    command.args(["--password", PASSWORD]);
     command.arg("--cacert").arg(&gateway.root);
     Ok(command)
 }

@@ -60,11 +60,12 @@ pub(super) struct Line {
     pub(super) target: Option<Target>,
 }
 
-/// A bound for the ratio of a line.
+/// A bound for the ratio of a line, or for its own values.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
     AtMost(f64),
     AtLeast(f64),
+    EachAtMost(f64),
 }
 
 impl Key {
@@ -237,6 +238,10 @@ impl Results {
         let (target, is_met) = match line.target {
             Some(Target::AtMost(most)) => (format!("<= {most}"), ratio.map(|r| r <= most)),
             Some(Target::AtLeast(least)) => (format!(">= {least}"), ratio.map(|r| r >= least)),
+            Some(Target::EachAtMost(most)) => {
+                let highest = own.iter().copied().reduce(f64::max);
+                (format!("each <= {most}"), highest.map(|it| it <= most))
+            }
             None => (String::new(), None),
         };
         let mut keys = line.other.iter().chain([&line.own]);

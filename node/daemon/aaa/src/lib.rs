@@ -35,4 +35,8 @@ pub trait Connections: Send + Sync {
         digest: [u8; 32],
         offset: usize,
     ) -> BoxFuture<'static, Option<Vec<u8>>>;
+
+    /// Gives a member a part of the [backlog](credentials::MemberAuthenticator::take_backlog).
+    /// Returns whether it has taken that.
+    fn hand_over(&self, member: String, entry: Vec<u8>) -> BoxFuture<'static, bool>;
 }

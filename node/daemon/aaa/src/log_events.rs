@@ -14,10 +14,10 @@ evergate_catalog::events! {
     /// certificates, or is published only where it cannot be fetched.
     /// Remedy: Have the CA publish a current CRL, and name its address in `crl_uris`.
     WARN CrlUnusable = "crl-unusable",
-    /// The member's copy of a CRL could not be written. After a restart it is taken from another
-    /// member, or fetched again.
+    /// The member could not write or read its copy of a CRL, or of revocations that are not
+    /// committed yet. It takes them from another member, or fetches them again.
     /// Remedy: Check the space and the permissions of `state_dir`.
-    WARN CrlNotSaved = "crl-not-saved",
+    WARN RevocationsNotKept = "revocations-not-kept",
     /// An OCSP responder returned the status of a certificate.
     DEBUG OcspAnswered = "ocsp-answered",
     /// An OCSP query failed, or its response is invalid. The next responder is tried, and then

@@ -4,7 +4,7 @@ use crate::marked;
 use evergate_aaa::Connections;
 use evergate_cluster::raft::Cluster;
 use evergate_proto::forward::{
-    CallRequest, CrlPieceRequest, call_reply::Result as Answer, call_request::Call,
+    Backlog, CallRequest, CrlPieceRequest, call_reply::Result as Answer, call_request::Call,
 };
 use futures::{FutureExt, future::BoxFuture};
 use std::{io, time::Duration};
@@ -12,6 +12,9 @@ use tokio::net::TcpStream;
 
 /// Time in which a member must send a piece of a CRL.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time in which a member must take a part of a backlog. A peer's refusal may wait for it.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct MemberConnections(pub(crate) Cluster);
 
@@ -49,5 +52,15 @@ impl Connections for MemberConnections {
             }
         };
         asked.boxed()
+    }
+
+    fn hand_over(&self, member: String, entry: Vec<u8>) -> BoxFuture<'static, bool> {
+        let cluster = self.0.clone();
+        let call = Some(Call::Backlog(Backlog { entry }));
+        let offered = async move {
+            let reply = cluster.forward(&member, CallRequest { call }, HAND_OVER_TIMEOUT);
+            matches!(reply.await.map(|r| r.result), Ok(Some(Answer::Backlog(_))))
+        };
+        offered.boxed()
     }
 }

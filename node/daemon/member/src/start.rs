@@ -60,9 +60,6 @@ use std::{sync::Arc, thread};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// The directory in `state_dir` with the copies of the CRLs that the cluster has in force.
-const CRLS: &str = "crls";
-
 const NO_THREADS: &str = "cannot start the threads for new peers";
 
 /// Starts a member on this machine, without the administration API. Reloadable files are checked
@@ -136,10 +133,9 @@ pub async fn start(
     let radius = Arc::clone(&running.radius).run(Arc::clone(parts), running.gateways.changes());
     Task::essential("radius").spawn_until(tasks, stop, radius);
     let applied = running.replica.follow(Topic::Cluster);
-    let copies = member.state_dir.join(CRLS);
     let clock = Arc::clone(&parts.local.clock);
     let calendar = move || clock.calendar();
-    let keeping = Arc::clone(&running.credentials).keep_revocations(copies, applied, calendar);
+    let keeping = Arc::clone(&running.credentials).keep_revocations(applied, calendar);
     Task::essential("revocations").spawn_until(tasks, stop, keeping);
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
@@ -259,9 +255,13 @@ impl MemberParts {
         });
         let radius = Arc::new(Radius::new(coordinator.me.clone()));
         let connections = Arc::new(MemberConnections(coordinator.cluster.clone()));
-        let crl_bytes = config.limits.crl_bytes;
-        let credentials =
-            MemberAuthenticator::new(log.clone(), connections, crl_bytes, Arc::clone(&radius));
+        let credentials = MemberAuthenticator::new(
+            log.clone(),
+            connections,
+            config.limits.crl_bytes,
+            member_of(config)?.state_dir.clone(),
+            Arc::clone(&radius),
+        );
         let relays = Arc::new(Relays::new(Arc::clone(plane)));
         let edges = machine.recent_edges(&log)?.map(Arc::new);
         Ok(Self {

@@ -165,7 +165,7 @@ impl Policy {
     /// Whether two policies have the same [other tables](Self::other_tables), apart from the CRLs
     /// of their authorities. A CRL concerns only the SAs that it lists.
     pub fn has_other_tables_of(&self, other: &Self) -> bool {
-        // Several tasks ask at each change, and a copy of many access rules takes milliseconds.
+        // Several tasks ask at each change, so the tables are not copied.
         let Self {
             connections: _,
             secrets: _,

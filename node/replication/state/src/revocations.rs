@@ -26,6 +26,19 @@ impl CrlRecord {
     pub fn is_version_of(&self, other: &Self) -> bool {
         (&self.uri, &self.signer) == (&other.uri, &other.signer)
     }
+
+    /// Adds this record to those in force, unless a later version is among them.
+    pub fn put_in_force(&self, all: &mut Vec<Self>) {
+        let is_later = |old: &Self| old.is_version_of(self) && old.this_update > self.this_update;
+        if all.iter().any(is_later) {
+            return;
+        }
+        all.retain(|old| !old.is_version_of(self));
+        if all.len() >= MAX_CRL_RECORDS {
+            all.remove(0);
+        }
+        all.push(self.clone());
+    }
 }
 
 impl State {
@@ -47,21 +60,8 @@ impl State {
         Outcome::Applied
     }
 
-    /// Puts a CRL in force, unless a later version is.
     pub(crate) fn note_crl(&mut self, new: &CrlRecord) -> Outcome {
-        let is_later = |known: &CrlRecord| known.this_update > new.this_update;
-        let all = Arc::make_mut(&mut self.body.crls);
-        if all
-            .iter()
-            .any(|old| old.is_version_of(new) && is_later(old))
-        {
-            return Outcome::Applied;
-        }
-        all.retain(|old| !old.is_version_of(new));
-        if all.len() >= MAX_CRL_RECORDS {
-            all.remove(0);
-        }
-        all.push(new.clone());
+        new.put_in_force(Arc::make_mut(&mut self.body.crls));
         Outcome::Applied
     }
 }

@@ -3,7 +3,7 @@
 //! The policy in force is turned back into a document, the entry is changed there, and the document
 //! is validated like any other. An edit thus passes every check that a file passes, also those that
 //! span tables. For a connection, a pre-shared key or a user, the document is only an
-//! excerpt, without the many sites and users on which no check of the entry depends.
+//! excerpt, without the many sites, users and access rules on which no check of the entry depends.
 
 use crate::{
     NamedFiles, PolicyTable, Problem, Severity, Sources,
@@ -14,7 +14,9 @@ use crate::{
     suggestion::nearest,
     tree,
 };
-use evergate_ike::policy::{Change, Policy, Resource, Resources, user_name};
+use evergate_ike::policy::{
+    AccessPolicy, AccessRules, Change, Policy, Resource, Resources, user_name,
+};
 use evergate_model::UnixMillis;
 use std::{collections::BTreeSet, fmt, path::Path};
 use toml::{Table, Value, de::DeTable};
@@ -303,8 +305,8 @@ impl EntryEdit {
 /// The part of a policy that decides whether these edits are valid; `None` if that is all of it.
 ///
 /// No check here compares one connection or pre-shared key with another; the door does that. The
-/// connections for logins name the groups of users and serve the portal, and the addresses of users
-/// must differ.
+/// connections for logins serve the portal, they and the access rules name the groups that a user
+/// may join, and the addresses of users must differ.
 fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
     let is_apart = |edit: &&EntryEdit| match edit.table {
         PolicyTable::Connections | PolicyTable::Users => true,
@@ -326,13 +328,15 @@ fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
         }
         Edit::Delete => None,
     });
+    let sets = |key: &str| settings.clone().any(|table| table.contains_key(key));
     let mut users = Vec::new();
+    let mut rules = AccessRules::default();
     if edits.iter().any(|edit| edit.table == PolicyTable::Users) {
         users.extend(names.iter().filter_map(|name| user_name(name)));
-        if settings
-            .clone()
-            .any(|table| table.contains_key("addresses"))
-        {
+        if sets("groups") {
+            rules.clone_from(&present.access.rules);
+        }
+        if sets("addresses") {
             let fixed = present
                 .users
                 .iter()
@@ -345,6 +349,10 @@ fn excerpt(present: &Policy, edits: &[&EntryEdit]) -> Option<Policy> {
         connections: present.connections.selected(connections),
         secrets: present.secrets.selected(names.iter().copied()),
         users: users.into_iter().filter_map(entry).collect(),
+        access: AccessPolicy {
+            rules,
+            ..present.access.clone()
+        },
         ..present.clone()
     };
     // The settings may refer to the key or certificate of any other entry.
@@ -390,6 +398,10 @@ fn merged(present: &Policy, excerpt: &Policy, edited: Policy, edits: &[&EntryEdi
         ),
         secrets: changed(&present.secrets, secrets, of(PolicyTable::Secrets)),
         users,
+        access: AccessPolicy {
+            rules: present.access.rules.clone(),
+            ..edited.access
+        },
         ..edited
     }
 }

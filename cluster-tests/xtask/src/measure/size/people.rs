@@ -30,6 +30,9 @@ const WITHDRAWALS: [(&str, &str); 3] = [
         "set user NAME password=another-password",
     ),
 ];
+const REVOKED: &str = "a revoked certificate, ms";
+/// The time in which access must end.
+const GOAL_MS: f64 = 2000.0;
 /// The connected users of the member that the large one is compared with.
 const FEW: u32 = 100;
 /// Times that each user logs in and out in the soak.
@@ -44,7 +47,9 @@ struct Gateway {
     member: Member,
     lab: Lab,
     certificate: Certificate,
-    _pki: Pki,
+    pki: Pki,
+    /// The certificates of partners, each of which has had an SA.
+    partners: Vec<Certificate>,
 }
 
 impl Gateway {
@@ -65,7 +70,8 @@ impl Gateway {
             member,
             lab,
             certificate,
-            _pki: pki,
+            pki,
+            partners: Vec::new(),
         })
     }
 
@@ -81,6 +87,50 @@ impl Gateway {
 
     fn sas(&self) -> Result<Option<u64>> {
         Ok(self.member.status()?["ike_established"].as_u64())
+    }
+
+    /// Adds a connection for peers with certificates.
+    fn admit_partners(&self) -> Result<()> {
+        let own = &self.certificate;
+        let (ca, chain) = (own.between.display(), own.chain.display());
+        for command in [
+            format!("add authority partners cacert={ca}"),
+            format!(
+                "add connection partners pools=people encap=true local.auth=pubkey \
+                 local.id=gw.test local.certs={chain} remote.auth=pubkey \
+                 remote.id=*.partner.test children.net={{}} children.net.local_ts=10.0.0.0/9"
+            ),
+        ] {
+            self.member.ctl(&Vec::from_iter(command.split(' ')))?;
+        }
+        Ok(())
+    }
+
+    /// Lets a further partner log in. Returns it, and the command that revokes its certificate.
+    fn partner(&mut self) -> Result<(Bench, String)> {
+        let name = format!("p{}.partner.test", self.partners.len());
+        let own = self.pki.issue(&name, pki::Key::P256)?;
+        let (chain, key) = (own.chain.display(), own.key.display());
+        let options = format!("scale --count 1 --id-template {name} --cert {chain} --key {key}");
+        let mut command = access::clients(&self.lab, &self.certificate, &options)?;
+        let mut partner = Bench::start(&mut command)?;
+        let up = partner.line(PATIENCE)?;
+        ensure!(up["sas"] == 1, "the partner has not logged in: {up}");
+        self.partners.push(own);
+        let [_, crl] = self.pki.revoke(&Vec::from_iter(&self.partners))?;
+        let command = format!("set authority partners crl={}", crl.display());
+        Ok((partner, command))
+    }
+
+    /// The milliseconds from the start of `ctl` until only so many SAs are `left`.
+    fn time_until(&self, command: &str, left: u32) -> Result<f64> {
+        let began = Instant::now();
+        self.member.ctl(&Vec::from_iter(command.split(' ')))?;
+        // Without a pause, which would be longer than the time that is measured.
+        while self.sas()? != Some(left.into()) {
+            ensure!(began.elapsed() < secs(60), "the SA outlasts `{command}`");
+        }
+        Ok(ms(began.elapsed()))
     }
 
     /// Does `work`, and returns the largest size of the state directory meanwhile, in bytes.
@@ -113,6 +163,7 @@ pub(super) fn withdrawal(args: &Args, results: &mut Results) -> Result<Vec<Line>
     let mut crowds = Vec::new();
     for (users, case) in sizes.into_iter().zip(&cases) {
         let mut gateway = Gateway::start(args.users)?;
+        gateway.admit_partners()?;
         let mut peers = gateway.bench("scale", 0..users)?;
         let up = peers.line(PATIENCE)?;
         ensure!(up["sas"] == users, "not all users logged in: {up}");
@@ -125,24 +176,22 @@ pub(super) fn withdrawal(args: &Args, results: &mut Results) -> Result<Vec<Line>
         for (figure, command) in WITHDRAWALS {
             *left -= 1;
             let command = command.replace("NAME", &format!("client-{left}.test"));
-            let began = Instant::now();
-            gateway.member.ctl(&Vec::from_iter(command.split(' ')))?;
-            // Without a pause, which would be longer than the time that is measured.
-            while gateway.sas()? != Some((*left).into()) {
-                ensure!(began.elapsed() < secs(60), "the SA outlasts `{command}`");
-            }
-            turn.add(figure, ms(began.elapsed()))?;
+            turn.add(figure, gateway.time_until(&command, *left)?)?;
         }
-        Ok(())
+        let (_partner, command) = gateway.partner()?;
+        turn.add(REVOKED, gateway.time_until(&command, *left)?)
     });
     for (_, gateway, _) in &mut crowds {
         gateway.lab.passed();
     }
     let mut lines = results.lines(&cases[1], Some(&cases[0]));
-    for line in &mut lines {
-        let is_time = WITHDRAWALS.iter().any(|way| way.0 == line.own.figure);
-        line.target = is_time.then_some(Target::AtMost(1.5));
+    let is_time = |line: &Line| line.own.figure.ends_with(", ms");
+    for line in lines.iter_mut().filter(|line| is_time(line)) {
+        line.target = Some(Target::AtMost(1.5));
     }
+    let times = results.lines(&cases[1], None).into_iter().filter(is_time);
+    let target = Some(Target::EachAtMost(GOAL_MS));
+    lines.extend(times.map(|line| Line { target, ..line }));
     Ok(lines)
 }
 

@@ -33,6 +33,7 @@ use evergate_ike::{
     signature::Scheme,
 };
 use evergate_model::UnixMillis;
+use evergate_state::DecodeError;
 use evergate_tasks::Task;
 use futures::{FutureExt, future::BoxFuture};
 use std::{path::PathBuf, sync::Arc, thread};
@@ -61,13 +62,19 @@ impl MemberAuthenticator {
         log: ReplicatedLog,
         connections: Arc<dyn Connections>,
         crl_bytes: u32,
+        state_dir: PathBuf,
         radius: Arc<Radius>,
     ) -> Self {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         Self {
             keys: Arc::default(),
             dns_keys: Arc::new(DnsKeyCache::over(Arc::clone(&connections))),
-            revocations: Arc::new(Revocations::new(log, connections, crl_bytes as usize)),
+            revocations: Arc::new(Revocations::new(
+                log,
+                connections,
+                crl_bytes as usize,
+                state_dir,
+            )),
             radius,
             threads: Arc::new(Threads {
                 free: Semaphore::new(processors),
@@ -77,25 +84,27 @@ impl MemberAuthenticator {
     }
 
     /// Tells the cluster of the CRLs and statuses that this member verifies, keeps copies of the
-    /// cluster's CRLs in a directory, and tries failing servers again. `applied` follows the state,
+    /// cluster's CRLs in `state_dir`, and tries failing servers again. `applied` follows the state,
     /// and `calendar` tells the time. Returns only when the log has stopped.
     pub async fn keep_revocations(
         self: Arc<Self>,
-        directory: PathBuf,
         applied: watch::Receiver<u64>,
         calendar: impl Fn() -> UnixMillis,
     ) {
-        tokio::select! {
-            biased;
-            () = self.revocations.keep_copies(directory, applied) => {}
-            () = self.revocations.uncommitted.commit() => {}
-            () = self.revocations.retry(calendar) => {}
-        }
+        self.revocations.keep(applied, calendar).await;
     }
 
     /// A piece of the CRL with this SHA-256, for another member. It is empty behind the end.
     pub fn crl_piece(&self, digest: &[u8], offset: usize) -> Option<Vec<u8>> {
         self.revocations.crl_piece(digest, offset)
+    }
+
+    /// Takes revocations that another member cannot commit, encoded as an entry of the log.
+    ///
+    /// # Errors
+    /// If the entry cannot be read.
+    pub fn take_backlog(&self, entry: &[u8]) -> Result<(), DecodeError> {
+        self.revocations.take_backlog(entry)
     }
 
     /// Fetches CRLs to find out whether they are available.

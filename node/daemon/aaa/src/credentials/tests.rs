@@ -65,6 +65,7 @@ async fn a_key_that_is_gone_signs_nothing() {
         memory_log(),
         Arc::new(Loopback::default()),
         0,
+        "/nonexistent".into(),
         Arc::new(Radius::new(me)),
     );
     let policy = Arc::new(Policy::default());

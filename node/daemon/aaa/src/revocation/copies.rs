@@ -8,7 +8,7 @@ use base16ct::HexDisplay;
 use evergate_catalog::log;
 use evergate_files::{Readers, create_directory, write_anew};
 use evergate_ike::certificate::Crl;
-use evergate_state::{Command, CrlRecord};
+use evergate_state::CrlRecord;
 use evergate_tasks::Task;
 use futures::{FutureExt, future::select_ok};
 use std::{
@@ -17,17 +17,17 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 
 evergate_catalog::limits! {
     /// Bytes of a CRL in one message between members. Heartbeats share the link.
     const PIECE: usize = 262_144;
 }
 
-/// Time after which a CRL that no member had is asked for again, or a record is proposed again.
+/// The directory in `state_dir`.
+const DIRECTORY: &str = "crls";
+
+/// Time after which a CRL that no member had is asked for again.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Minimum time between two passes. Every login may ask for one.
@@ -35,16 +35,18 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 impl Revocations {
     /// Follows the state and this member's own fetches, until the log stops.
-    pub(crate) async fn keep_copies(&self, directory: PathBuf, mut applied: watch::Receiver<u64>) {
+    pub(super) async fn keep_copies(&self, mut applied: watch::Receiver<u64>) {
+        let directory = self.state_dir.join(DIRECTORY);
+        let mut backlog = self.uncommitted.backlog.subscribe();
         let mut fetched = self.crls.fetched();
-        for record in self.in_force().iter() {
+        for record in self.uncommitted.crls_in_force().iter() {
             self.restore(&directory, record).await;
         }
         self.is_restored.send_replace(true);
         let mut saved: Vec<Arc<Crl>> = Vec::new();
         loop {
-            self.announce().await;
-            let in_force = self.in_force();
+            self.announce();
+            let in_force = self.uncommitted.crls_in_force();
             let mut copies = Vec::new();
             for record in in_force.iter() {
                 copies.extend(self.obtain(record).await);
@@ -60,6 +62,7 @@ impl Revocations {
                 biased;
                 changed = applied.changed() => if changed.is_err() { return },
                 Ok(()) = fetched.changed() => {}
+                Ok(()) = backlog.changed() => {}
                 () = self.examined.notified() => {}
                 () = sleep(RETRY), if !is_complete => {}
             }
@@ -73,13 +76,9 @@ impl Revocations {
         Some(rest[..rest.len().min(PIECE)].to_vec())
     }
 
-    fn in_force(&self) -> Arc<Vec<CrlRecord>> {
-        self.log.read(|state| Arc::clone(state.crls()))
-    }
-
     /// Proposes the CRLs that this member has verified, if they are later than the cluster's.
-    async fn announce(&self) {
-        let in_force = self.in_force();
+    fn announce(&self) {
+        let in_force = self.uncommitted.crls_in_force();
         for (record, crl) in self.crls.verified() {
             let known = in_force.iter().find(|known| known.is_version_of(&record));
             let is_news = known.is_none_or(|known| {
@@ -89,9 +88,7 @@ impl Revocations {
                         || copy().is_some_and(|copy| copy.is_superseded_by(&crl)))
             });
             if is_news {
-                // What is not committed is still news at the next pass.
-                let noted = self.log.propose(Command::NoteCrl(Box::new(record)));
-                let _ = timeout(RETRY, noted).await;
+                self.uncommitted.report_crl(&record);
             }
         }
     }
@@ -173,6 +170,6 @@ async fn save(directory: PathBuf, copies: Vec<Arc<Crl>>, in_force: Arc<Vec<CrlRe
         Ok(())
     };
     if let Ok(Err(error)) = Task::contained("crl").spawn_blocking(write).await {
-        log!(CrlNotSaved, "cannot keep a copy of a CRL: {error}");
+        log!(RevocationsNotKept, "cannot keep a copy of a CRL: {error}");
     }
 }

@@ -268,7 +268,7 @@ impl CrlCache {
             Ok(loaded) => loaded,
             Err(e) => {
                 log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
-                let text = format!("the CRL at {uri} cannot be fetched: {e}");
+                let text = format!("the CRL at {uri} cannot be fetched: {}", e.summary());
                 let is_of_ca = !self.fetcher.is_configured(uri);
                 self.change(uri, |place| {
                     // An address that has never worked is missed only once a check lacks a status.
@@ -371,7 +371,8 @@ impl CrlCache {
         all
     }
 
-    fn lists(&self, uri: &str) -> Vec<Arc<Crl>> {
+    /// The CRLs that a URI has given, to this member or to another.
+    pub(super) fn lists(&self, uri: &str) -> Vec<Arc<Crl>> {
         self.fetched.borrow().get(uri).cloned().unwrap_or_default()
     }
 
@@ -431,6 +432,17 @@ pub(super) enum CrlLoadError {
     Malformed(String),
     #[error("only http://, https:// and file: are supported")]
     Scheme,
+}
+
+impl CrlLoadError {
+    /// Like [`FetchError::summary`].
+    pub(super) fn summary(&self) -> String {
+        match self {
+            Self::Fetch(error) => error.summary(),
+            Self::Malformed(_) => "the data is not a usable CRL".to_owned(),
+            Self::File(_) | Self::TooLong(_) | Self::Scheme => self.to_string(),
+        }
+    }
 }
 
 /// Returns the CRL at a URI and the hash of its bytes.

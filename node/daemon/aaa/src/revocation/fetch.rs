@@ -54,6 +54,25 @@ pub(super) enum FetchError {
     Inwards(String),
 }
 
+impl FetchError {
+    /// The cause without the names and addresses that the server has chosen. Anybody on the path
+    /// can answer for it, and must not get to write into an alert.
+    pub(super) fn summary(&self) -> String {
+        let cause = match self {
+            Self::Inwards(_) => "the server redirects further inside our networks",
+            Self::Tls(_) => "TLS fails",
+            Self::Connect(error) if error.raw_os_error().is_none() => "cannot connect",
+            Self::Connect(_)
+            | Self::Uri
+            | Self::Timeout
+            | Self::Http(_)
+            | Self::Status(_)
+            | Self::Redirects => return self.to_string(),
+        };
+        format!("{cause}; the member's log has the details")
+    }
+}
+
 /// Content type and body of a POST.
 type PostBody = (&'static str, Bytes);
 

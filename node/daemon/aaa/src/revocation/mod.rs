@@ -4,6 +4,7 @@
 //! URIs come only from the configuration, from certificates with a validated chain, and from CRLs
 //! with a verified signature. Only a redirect is not signed, and its [reach] is limited.
 
+mod backlog;
 mod cache;
 mod complaints;
 mod copies;
@@ -13,6 +14,7 @@ mod held;
 mod ocsp;
 mod outage;
 mod reach;
+mod safekeeping;
 mod substitutes;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -31,13 +33,13 @@ use evergate_sync::Mutex;
 use fetch::Fetcher;
 use held::HeldCrls;
 use ocsp::OcspCache;
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use substitutes::Substitutes;
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
-use uncommitted::UncommittedStatuses;
+use uncommitted::Uncommitted;
 
 evergate_catalog::limits! {
     /// Maximum cache time of a fetched CRL or OCSP response. New revocations should take effect
@@ -52,11 +54,11 @@ evergate_catalog::limits! {
 pub(crate) struct Revocations {
     pub(crate) crls: CrlCache,
     pub(crate) held: HeldCrls,
-    pub(crate) uncommitted: UncommittedStatuses,
+    pub(crate) uncommitted: Uncommitted,
     responders: OcspCache,
     complaints: Complaints,
-    log: ReplicatedLog,
     connections: Arc<dyn Connections>,
+    state_dir: PathBuf,
     /// Whether the copies on the disk have been read.
     is_restored: watch::Sender<bool>,
     /// Notified when a check may have verified a CRL.
@@ -91,20 +93,38 @@ impl Revocations {
         log: ReplicatedLog,
         connections: Arc<dyn Connections>,
         crl_bytes: usize,
+        state_dir: PathBuf,
     ) -> Self {
         let fetcher = Fetcher::new(Arc::clone(&connections), log.clone());
-        Self {
+        let revocations = Self {
             crls: CrlCache::new(fetcher.clone(), crl_bytes),
             held: HeldCrls::default(),
-            uncommitted: UncommittedStatuses::new(log.clone()),
+            uncommitted: Uncommitted::new(log),
             responders: OcspCache::new(fetcher),
             complaints: Complaints::default(),
-            log,
             connections,
+            state_dir,
             is_restored: watch::Sender::default(),
             examined: Notify::new(),
             reloaded_at: Mutex::default(),
             reloads: watch::Sender::default(),
+        };
+        revocations.restore_backlog();
+        revocations
+    }
+
+    /// Does all work that no check waits for, until the log stops.
+    pub(crate) async fn keep(
+        &self,
+        applied: watch::Receiver<u64>,
+        calendar: impl Fn() -> UnixMillis,
+    ) {
+        tokio::select! {
+            biased;
+            () = self.keep_copies(applied) => {}
+            () = self.uncommitted.commit() => {}
+            () = self.keep_backlog() => {}
+            () = self.retry(calendar) => {}
         }
     }
 
@@ -124,12 +144,12 @@ impl Revocations {
             uris.clone_from(&sources.crl_uris);
             uris.extend(held.iter().flat_map(|crl| crl.delta_uris()).cloned());
         }
-        if self.log.read(|state| !state.crls().is_empty()) {
+        if !self.uncommitted.crls_in_force().is_empty() {
             // The sender lives as long as `self`.
             let _ = self.is_restored.subscribe().wait_for(|so| *so).await;
         }
         let fetched = self.crls.at(&uris, &sources.issuer_keys, now).await;
-        let in_force = self.log.read(|state| Arc::clone(state.crls()));
+        let in_force = self.uncommitted.crls_in_force();
         let mut evidence = Evidence {
             outdated: self.crls.outdated(&in_force),
             fetched,
@@ -148,12 +168,9 @@ impl Revocations {
         sources: &RevocationSources,
         now: UnixMillis,
     ) -> Vec<CertificateStatus> {
-        let mut all: Vec<CertificateStatus> = self.log.read(|state| {
-            let certificates = sources.certificates.iter();
-            certificates
-                .flat_map(|c| state.statuses().about(*c))
-                .collect()
-        });
+        let certificates = sources.certificates.iter();
+        let mut all =
+            Vec::from_iter(certificates.flat_map(|c| self.uncommitted.statuses_about(*c)));
         let mut queries = sources.ocsp_queries.clone();
         queries.retain(|query| {
             !all.iter()
@@ -195,7 +212,7 @@ impl Revocations {
 
     /// Tries failing servers again, so that an outage ends even if no peer comes. `calendar` tells
     /// the time. Never returns.
-    pub(crate) async fn retry(&self, calendar: impl Fn() -> UnixMillis) {
+    async fn retry(&self, calendar: impl Fn() -> UnixMillis) {
         let mut reloads = self.reloads();
         loop {
             let _ = timeout(BACK_OFF, reloads.changed()).await;

@@ -106,7 +106,10 @@ impl OcspCache {
                 // Keep the previous response: its age is judged where it is used.
                 Err(e) => {
                     log!(OcspFailed, uri, "OCSP query failed: {e}");
-                    let why = format!("the OCSP responder at {uri} gives no status: {e}");
+                    let why = format!(
+                        "the OCSP responder at {uri} gives no status: {}",
+                        e.summary()
+                    );
                     let mut failing = self.failing.lock();
                     let earlier = failing.remove(uri).map(|(outage, _)| outage);
                     let outage = Outage::after(earlier, why, now);
@@ -128,6 +131,19 @@ enum OcspQueryError {
     Fetch(#[from] FetchError),
     #[error("{0}")]
     Answer(#[from] OcspError),
+}
+
+impl OcspQueryError {
+    /// Like [`FetchError::summary`].
+    fn summary(&self) -> String {
+        match self {
+            Self::Fetch(error) => error.summary(),
+            Self::Answer(OcspError::Malformed(_)) => {
+                "the answer is not an OCSP response".to_owned()
+            }
+            Self::Request | Self::Answer(_) => self.to_string(),
+        }
+    }
 }
 
 async fn ask(

@@ -12,8 +12,9 @@ use std::sync::Arc;
 /// The failing URIs that a CA has named for some paths, and the data of the sources that work.
 #[derive(Clone)]
 pub(super) struct Substitutes {
-    failing: Vec<String>,
-    crls: Vec<Arc<Crl>>,
+    /// Each with the CRLs of the policy that may stand in for it.
+    failing: Vec<(String, Vec<Arc<Crl>>)>,
+    fetched: Vec<Arc<Crl>>,
     answers: Vec<CertificateStatus>,
 }
 
@@ -31,15 +32,25 @@ impl Revocations {
         if failing.is_empty() {
             return None;
         }
-        let mut crls = self.crls.current();
-        crls.retain(|crl| evidence.fetched.contains(crl) && !evidence.outdated.contains(crl));
-        crls.extend_from_slice(&evidence.held);
+        let mut fetched = self.crls.current();
+        fetched.retain(|crl| evidence.fetched.contains(crl) && !evidence.outdated.contains(crl));
+        // A CRL of the policy learns of no new revocation. So it makes up for a server that was
+        // never in reach, but not for one that has given its issuer's CRLs.
+        let with_held = |uri: String| {
+            let given = self.crls.lists(&uri);
+            let mut held = evidence.held.clone();
+            held.retain(|crl| {
+                crl.next_update().is_none_or(|next| now <= next)
+                    && !given.iter().any(|given| given.has_issuer_of(crl))
+            });
+            (uri, held)
+        };
         // A responder that fails meanwhile has an outage of its own.
         let is_current = |s: &&CertificateStatus| s.source == StatusSource::Ocsp && now <= s.until;
         let answers = evidence.answers.iter().filter(is_current);
         Some(Substitutes {
-            failing,
-            crls,
+            failing: failing.into_iter().map(with_held).collect(),
+            fetched,
             answers: answers.copied().collect(),
         })
     }
@@ -48,13 +59,14 @@ impl Revocations {
 impl Substitutes {
     /// Each failing URI, and whether the check can do without it.
     pub(super) fn judge(&self, check: &RevocationCheck, now: UnixMillis) -> Vec<(String, bool)> {
-        let known = RevocationData {
-            crls: &Vec::from_iter(self.crls.iter().map(|crl| &**crl)),
-            outdated: &[],
-            answers: &self.answers,
+        let judge = |(uri, held): &(String, Vec<Arc<Crl>>)| {
+            let known = RevocationData {
+                crls: &Vec::from_iter(self.fetched.iter().chain(held).map(|crl| &**crl)),
+                outdated: &[],
+                answers: &self.answers,
+            };
+            (uri.clone(), check.is_answered_by(known, now))
         };
-        let is_spare = check.is_answered_by(known, now);
-        let each = self.failing.iter();
-        each.map(|uri| (uri.clone(), is_spare)).collect()
+        self.failing.iter().map(judge).collect()
     }
 }

@@ -8,17 +8,24 @@ use super::{
     *,
 };
 use evergate_gateway::log::{LogFailed, Replicated};
-use evergate_state::{Command, Entry, MAX_CRL_RECORDS, Outcome, State};
+use evergate_state::{Command, Entry, FormatVersion, MAX_CRL_RECORDS, Outcome, State};
 use futures::{FutureExt, future::BoxFuture};
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair,
     KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    path::Path,
+    sync::{
+        Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 const MAX_CRL: usize = 100_000;
 
@@ -50,7 +57,13 @@ pub(crate) fn memory_log() -> ReplicatedLog {
 
 /// Reaches servers on this host, and at most one other member.
 #[derive(Default)]
-pub(crate) struct Loopback(Option<Arc<Revocations>>);
+pub(crate) struct Loopback(Mutex<Weak<Revocations>>);
+
+impl Loopback {
+    fn other(&self) -> Option<Arc<Revocations>> {
+        self.0.lock().upgrade()
+    }
+}
 
 impl Connections for Loopback {
     fn connect(&self, host: String, port: u16) -> BoxFuture<'static, std::io::Result<TcpStream>> {
@@ -63,7 +76,7 @@ impl Connections for Loopback {
     }
 
     fn members(&self) -> Vec<String> {
-        Vec::from_iter(self.0.as_ref().map(|_| "other".to_owned()))
+        Vec::from_iter(self.other().map(|_| "other".to_owned()))
     }
 
     fn crl_piece(
@@ -72,12 +85,41 @@ impl Connections for Loopback {
         digest: [u8; 32],
         at: usize,
     ) -> BoxFuture<'static, Option<Vec<u8>>> {
-        let piece = self
-            .0
-            .as_ref()
-            .and_then(|other| other.crl_piece(&digest, at));
+        let piece = self.other().and_then(|other| other.crl_piece(&digest, at));
         std::future::ready(piece).boxed()
     }
+
+    fn hand_over(&self, _: String, entry: Vec<u8>) -> BoxFuture<'static, bool> {
+        let taken = self.other().map(|other| other.take_backlog(&entry));
+        std::future::ready(taken == Some(Ok(()))).boxed()
+    }
+}
+
+/// Starts one member, or two that reach each other. A member dies with its handle.
+fn members<const N: usize>(
+    log: &(impl Replicated + Clone + 'static),
+    applied: &watch::Sender<u64>,
+    state_dirs: [&Path; N],
+) -> [(Arc<Revocations>, AbortOnDropHandle<()>); N] {
+    let links = state_dirs.map(|dir| (dir, Arc::new(Loopback::default())));
+    let all = links.each_ref().map(|(dir, link)| {
+        std::fs::create_dir_all(dir).unwrap();
+        let (log, link) = (ReplicatedLog::new(log.clone()), Arc::clone(link));
+        Arc::new(Revocations::new(log, link, 1 << 20, dir.to_path_buf()))
+    });
+    for ((_, link), other) in links.iter().zip(all.iter().rev()).filter(|_| N == 2) {
+        *link.0.lock() = Arc::downgrade(other);
+    }
+    all.map(|own| {
+        let (keeper, applied) = (Arc::clone(&own), applied.subscribe());
+        let keeper = tokio::spawn(async move { keeper.keep(applied, || NOW).await });
+        (own, AbortOnDropHandle::new(keeper))
+    })
+}
+
+async fn finalise(log: &impl Replicated) {
+    let raise = Command::RaiseFormatVersion(FormatVersion::THIRD);
+    log.propose(raise).await.unwrap();
 }
 
 pub(super) fn fetcher() -> Fetcher {
@@ -195,7 +237,8 @@ async fn https_needs_a_server_that_a_ca_of_the_policy_has_certified() {
     let log = memory_log();
     let fetcher = Fetcher::new(Arc::new(Loopback::default()), log.clone());
     let untrusted = fetcher.get(&uri, MAX_CRL).await;
-    assert!(matches!(untrusted, Err(FetchError::Tls(_))));
+    let untrusted = untrusted.unwrap_err();
+    assert!(matches!(&untrusted, FetchError::Tls(why) if !untrusted.summary().contains(why)));
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(
         dir.path().join("ca.pem"),

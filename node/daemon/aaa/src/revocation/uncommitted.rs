@@ -1,9 +1,10 @@
-//! The statuses that this member has verified, until the cluster has committed them.
+//! What this member knows about revocations, until the cluster has committed it.
 
+use super::backlog::{Backlog, StatusQueue};
 use evergate_gateway::log::ReplicatedLog;
-use evergate_ike::certificate::{CertificateRef, CertificateStatus, StatusSource};
-use evergate_state::{Command, Outcome, State};
-use std::{collections::BTreeMap, time::Duration};
+use evergate_ike::certificate::{CertificateRef, CertificateStatus};
+use evergate_state::{Command, CrlRecord, Outcome, State};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -13,141 +14,161 @@ evergate_catalog::limits! {
     /// Time that the refusal of a revoked peer waits for the commit of the revocation. A member
     /// without a majority must refuse the peer too, and invariant 3 allows that after this time.
     const COMMIT_TIMEOUT: Duration = Duration::from_secs(6);
-
-    /// Statuses of certificates that wait for their commit, good and revoked ones each. Further
-    /// ones are proposed after the next check of their certificates.
-    const MAX_UNCOMMITTED: usize = 10_000;
 }
-
-/// Statuses in one entry of the log.
-const BATCH: usize = 256;
 
 /// Pause after a proposal that has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-type Waiting = BTreeMap<(CertificateRef, StatusSource), CertificateStatus>;
-
-/// Apart, so that good statuses neither delay a revocation nor take its room.
-#[derive(Default)]
-struct Queues {
-    revoked: Waiting,
-    good: Waiting,
-}
-
-impl Queues {
-    fn insert(&mut self, new: CertificateStatus) {
-        let key = (new.of, new.source);
-        let known = self.revoked.get(&key).or_else(|| self.good.get(&key));
-        if known.is_some_and(|known| known.rank() > new.rank()) {
-            return;
-        }
-        self.revoked.remove(&key);
-        self.good.remove(&key);
-        let queue = self.of(&new);
-        if queue.len() < MAX_UNCOMMITTED {
-            queue.insert(key, new);
-        }
-    }
-
-    /// Removes a status, unless a later one has replaced it.
-    fn remove(&mut self, status: &CertificateStatus) {
-        let (key, queue) = ((status.of, status.source), self.of(status));
-        if queue.get(&key) == Some(status) {
-            queue.remove(&key);
-        }
-    }
-
-    fn of(&mut self, status: &CertificateStatus) -> &mut Waiting {
-        match status.revoked {
-            true => &mut self.revoked,
-            false => &mut self.good,
-        }
-    }
-
-    fn revokes(&self, certificates: &[CertificateRef]) -> bool {
-        let is_revoked = |of: &CertificateRef| {
-            let mut sources = StatusSource::ALL.into_iter();
-            sources.any(|source| self.revoked.contains_key(&(*of, source)))
-        };
-        certificates.iter().any(is_revoked)
-    }
-}
-
-/// The way of statuses into the log.
-pub(crate) struct UncommittedStatuses {
+/// The way of statuses and of records of CRLs into the log.
+pub(crate) struct Uncommitted {
     log: ReplicatedLog,
-    queues: watch::Sender<Queues>,
+    pub(super) backlog: watch::Sender<Backlog>,
+    /// The last version of the backlog that went into [safekeeping](super::safekeeping).
+    pub(super) safe_version: watch::Sender<u64>,
+    /// Apart, so that good statuses neither delay a revocation nor take its room.
+    good: watch::Sender<StatusQueue>,
 }
 
-impl UncommittedStatuses {
+impl Uncommitted {
     pub(super) fn new(log: ReplicatedLog) -> Self {
-        let queues = watch::Sender::default();
-        Self { log, queues }
+        Self {
+            log,
+            backlog: watch::Sender::default(),
+            safe_version: watch::Sender::default(),
+            good: watch::Sender::default(),
+        }
     }
 
-    /// Queues the statuses that the cluster lacks, and waits for the commit of the revocations
-    /// among them. A successor must not admit a peer whom we have refused.
-    pub(super) async fn report(&self, mut statuses: Vec<CertificateStatus>) {
-        // The end of a hold is no news to a cluster that has yet to hear of the hold.
-        statuses.retain(|status| {
-            self.log.read(|state| state.statuses().is_news(status)) || self.revokes(&[status.of])
-        });
-        if statuses.is_empty() {
-            return;
-        }
-        let revoked = Vec::from_iter(statuses.iter().filter(|s| s.revoked).map(|s| s.of));
-        self.queues.send_modify(|queues| {
-            for status in statuses {
-                queues.insert(status);
+    /// Queues the statuses that the cluster lacks, and waits until the revocations among them would
+    /// outlast this member. A successor must not admit a peer whom we have refused.
+    pub(super) async fn report(&self, statuses: Vec<CertificateStatus>) {
+        let mut revocations = Vec::new();
+        for status in statuses {
+            // The end of a hold is no news to a cluster that has yet to hear of the hold.
+            let has_rival = self.backlog.borrow().statuses.rival(&status).is_some();
+            if !has_rival && !self.log.read(|state| state.statuses().is_news(&status)) {
+                continue;
             }
-        });
-        if self.log.read(keeps_statuses) {
-            let mut queues = self.queues.subscribe();
-            let committed = queues.wait_for(|queues| !queues.revokes(&revoked));
-            drop(timeout(COMMIT_TIMEOUT, committed).await);
+            if status.revoked {
+                revocations.push(status);
+            } else if has_rival {
+                self.change(|backlog| backlog.statuses.insert(status));
+            } else {
+                self.good.send_if_modified(|good| good.insert(status));
+            }
+        }
+        if !revocations.is_empty() {
+            drop(timeout(COMMIT_TIMEOUT, self.secure(&revocations)).await);
         }
     }
 
-    /// Whether one of these certificates has a revocation that only this member knows.
-    pub(crate) fn revokes(&self, certificates: &[CertificateRef]) -> bool {
-        self.queues.borrow().revokes(certificates)
+    /// Waits for room in the backlog, and then for the commit or what stands in for it.
+    async fn secure(&self, revocations: &[CertificateStatus]) {
+        // The senders live as long as `self`.
+        let mut backlog = self.backlog.subscribe();
+        let commands = [Command::NoteStatuses(revocations.to_vec())];
+        let has_all = |backlog: &Backlog| {
+            (revocations.iter()).all(|status| backlog.statuses.rival(status).is_some())
+        };
+        loop {
+            let mut is_queued = false;
+            self.change(|backlog| {
+                let has_changed = backlog.merge(&commands);
+                is_queued = has_all(backlog);
+                has_changed
+            });
+            if is_queued {
+                break;
+            }
+            let _ = backlog.changed().await;
+        }
+        if self.has_place_in_log() {
+            let revoked = Vec::from_iter(revocations.iter().map(|status| status.of));
+            let _ = backlog.wait_for(|backlog| !backlog.revokes(&revoked)).await;
+        } else {
+            let version = backlog.borrow().version;
+            let mut safe = self.safe_version.subscribe();
+            let _ = safe.wait_for(|safe| *safe >= version).await;
+        }
     }
 
-    /// Proposes each status until it is committed. Never returns.
-    pub(crate) async fn commit(&self) {
-        let mut changes = self.queues.subscribe();
+    /// Queues the record of a CRL that this member has verified.
+    pub(super) fn report_crl(&self, record: &CrlRecord) {
+        self.change(|backlog| {
+            let before = backlog.crls.clone();
+            record.put_in_force(&mut backlog.crls);
+            backlog.crls != before
+        });
+    }
+
+    /// Changes the backlog with a function that returns whether it did.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Backlog) -> bool) {
+        self.backlog.send_if_modified(|backlog| {
+            let has_changed = change(backlog);
+            backlog.version += u64::from(has_changed);
+            has_changed
+        });
+    }
+
+    /// Whether one of these certificates has a revocation that is not committed.
+    pub(crate) fn revokes(&self, certificates: &[CertificateRef]) -> bool {
+        self.backlog.borrow().revokes(certificates)
+    }
+
+    /// The statements about a certificate, committed or not.
+    pub(super) fn statuses_about(&self, certificate: CertificateRef) -> Vec<CertificateStatus> {
+        // In this order, since a status leaves the backlog after it has entered the state.
+        let mut all = Vec::from_iter(self.backlog.borrow().statuses.about(certificate));
+        (self.log).read(|state| all.extend(state.statuses().about(certificate)));
+        all
+    }
+
+    /// The CRLs in force, committed or not.
+    pub(super) fn crls_in_force(&self) -> Arc<Vec<CrlRecord>> {
+        let waiting = self.backlog.borrow().crls.clone();
+        let mut all = self.log.read(|state| Arc::clone(state.crls()));
+        for record in waiting {
+            record.put_in_force(Arc::make_mut(&mut all));
+        }
+        all
+    }
+
+    /// Whether the cluster's format has revocations. The backlog waits while an upgrade is not
+    /// finalised.
+    pub(super) fn has_place_in_log(&self) -> bool {
+        let needed = Command::NoteStatuses(Vec::new()).format_version();
+        needed <= self.log.read(State::format_version)
+    }
+
+    /// Proposes all that waits until it is committed. Never returns.
+    pub(super) async fn commit(&self) {
+        let (mut backlog, mut good) = (self.backlog.subscribe(), self.good.subscribe());
+        let nothing = Backlog::default();
         loop {
-            let batch: Vec<CertificateStatus> = {
-                let queues = changes.borrow_and_update();
-                let all = queues.revoked.values().chain(queues.good.values());
-                all.take(BATCH).copied().collect()
+            let urgent = backlog.borrow_and_update().commands_beyond(&nothing).next();
+            let next = urgent.or_else(|| {
+                let good = good.borrow_and_update();
+                good.commands_beyond(&nothing.statuses).next()
+            });
+            let Some(command) = next else {
+                tokio::select! {
+                    biased;
+                    _ = backlog.changed() => {}
+                    _ = good.changed() => {}
+                }
+                continue;
             };
-            if batch.is_empty() {
-                // The sender lives as long as `self`.
-                let _ = changes.changed().await;
-            } else if self.propose(batch.clone()).await {
-                self.queues.send_modify(|queues| {
-                    for status in &batch {
-                        queues.remove(status);
-                    }
-                });
+            if self.propose(command.clone()).await {
+                self.change(|backlog| backlog.remove(&command));
+                self.good.send_if_modified(|good| good.remove(&command));
             } else {
                 sleep(RETRY).await;
             }
         }
     }
 
-    /// Returns whether the statuses are committed.
-    async fn propose(&self, statuses: Vec<CertificateStatus>) -> bool {
-        if !self.log.read(keeps_statuses) {
-            return false;
-        }
-        let outcome = self.log.propose(Command::NoteStatuses(statuses)).await;
-        matches!(outcome, Ok(Outcome::Applied))
+    /// Returns whether the command is committed.
+    async fn propose(&self, command: Command) -> bool {
+        self.has_place_in_log() && matches!(self.log.propose(command).await, Ok(Outcome::Applied))
     }
-}
-
-/// Whether the cluster's format has statuses. They wait here while an upgrade is not finalised.
-fn keeps_statuses(state: &State) -> bool {
-    Command::NoteStatuses(Vec::new()).format_version() <= state.format_version()
 }

@@ -207,6 +207,11 @@ impl Crl {
         self.digest
     }
 
+    /// Whether two CRLs bear the same issuer's name.
+    pub fn has_issuer_of(&self, other: &Self) -> bool {
+        self.issuer == other.issuer
+    }
+
     /// The issuer's date of the CRL.
     pub fn this_update(&self) -> UnixMillis {
         self.this_update

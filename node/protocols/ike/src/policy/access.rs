@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Deref,
+    sync::Arc,
 };
 
 /// The parts of the policy that are about people.
@@ -84,13 +85,13 @@ impl AccessRule {
 }
 
 /// A list of access rules with an index, so that no login searches the list. Only the list is
-/// stored.
+/// stored. Copies share their memory, since each change of a user copies and compares the policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<AccessRule>")]
 pub struct AccessRules {
-    list: Vec<AccessRule>,
+    list: Arc<Vec<AccessRule>>,
     /// The positions of the rules whose audience has a part.
-    positions: BTreeMap<AudiencePart, Vec<usize>>,
+    positions: Arc<BTreeMap<AudiencePart, Vec<usize>>>,
 }
 
 /// Some or all principals of a source, as an [`Audience`] names them.
@@ -204,7 +205,10 @@ impl From<Vec<AccessRule>> for AccessRules {
                 positions.entry(part).or_default().push(at);
             }
         }
-        Self { list, positions }
+        Self {
+            list: Arc::new(list),
+            positions: Arc::new(positions),
+        }
     }
 }
 
@@ -218,7 +222,7 @@ impl Deref for AccessRules {
 
 impl Serialize for AccessRules {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.list.serialize(serializer)
+        self.list.as_slice().serialize(serializer)
     }
 }
 

@@ -1,10 +1,9 @@
-//! A revocation reaches the log, however long that takes (invariants 3 and 20).
+//! A revocation reaches the log, however long that takes and whoever dies meanwhile (invariants 3
+//! and 20).
 
-use super::*;
+use super::{super::backlog::MAX_UNCOMMITTED, *};
 use evergate_ike::certificate::Certificate;
-use evergate_state::FormatVersion;
 use std::sync::atomic::AtomicBool;
-use tokio_util::task::AbortOnDropHandle;
 
 /// A log that loses proposals while it is down.
 #[derive(Clone, Default)]
@@ -29,16 +28,11 @@ impl Replicated for Unsteady {
 }
 
 impl Unsteady {
-    fn statuses(&self) -> (Arc<UncommittedStatuses>, AbortOnDropHandle<()>) {
-        let statuses = Arc::new(UncommittedStatuses::new(ReplicatedLog::new(self.clone())));
-        let own = Arc::clone(&statuses);
-        let task = tokio::spawn(async move { own.commit().await });
-        (statuses, AbortOnDropHandle::new(task))
-    }
-
-    async fn finalise(&self) {
-        let raise = Command::RaiseFormatVersion(FormatVersion::THIRD);
-        self.propose(raise).await.unwrap();
+    fn members<const N: usize>(
+        &self,
+        state_dirs: [&Path; N],
+    ) -> [(Arc<Revocations>, AbortOnDropHandle<()>); N] {
+        members(self, &self.log.1, state_dirs)
     }
 
     fn has_revoked(&self, of: CertificateRef) -> bool {
@@ -62,9 +56,10 @@ fn revocation(source: StatusSource) -> CertificateStatus {
 
 #[tokio::test]
 async fn a_refusal_waits_for_the_commit_and_a_lost_revocation_is_proposed_again() {
-    let log = Unsteady::default();
-    log.finalise().await;
-    let (statuses, _task) = log.statuses();
+    let (log, dir) = (Unsteady::default(), tempfile::tempdir().unwrap());
+    finalise(&log).await;
+    let [(member, _task)] = log.members([dir.path()]);
+    let statuses = &member.uncommitted;
     let [first, second] = StatusSource::ALL.map(revocation);
     statuses.report(vec![first]).await;
     assert!(log.has_revoked(first.of) && !statuses.revokes(&[first.of]));
@@ -79,20 +74,69 @@ async fn a_refusal_waits_for_the_commit_and_a_lost_revocation_is_proposed_again(
 }
 
 #[tokio::test]
+async fn a_refusal_also_waits_for_room_in_the_backlog() {
+    let (log, dir) = (Unsteady::default(), tempfile::tempdir().unwrap());
+    finalise(&log).await;
+    let [(member, _task)] = log.members([dir.path()]);
+    let (last, key) = (revocation(StatusSource::Crl), KeyPair::generate().unwrap());
+    let issuer = CertificateParams::default().self_signed(&key).unwrap();
+    let issuer = Certificate::parse(issuer.der()).unwrap();
+    member.uncommitted.change(|backlog| {
+        (0..MAX_UNCOMMITTED).all(|serial| {
+            let mut certificate = issuer.clone();
+            certificate.serial = serial.to_be_bytes().to_vec();
+            let of = CertificateRef::of(&certificate, &issuer);
+            backlog.statuses.insert(CertificateStatus { of, ..last })
+        })
+    });
+    let mut report = std::pin::pin!(member.uncommitted.report(vec![last]));
+    assert!(futures::poll!(&mut report).is_pending() && !member.uncommitted.revokes(&[last.of]));
+    report.await;
+    until(|| log.has_revoked(last.of)).await;
+}
+
+#[tokio::test]
+async fn what_the_log_does_not_take_outlasts_its_member_and_a_restart_of_all() {
+    for is_finalised in [false, true] {
+        let (log, dir) = (Unsteady::default(), tempfile::tempdir().unwrap());
+        let [one, other] = ["1", "2"].map(|name| dir.path().join(name));
+        if is_finalised {
+            finalise(&log).await;
+        }
+        log.is_down.store(true, Ordering::SeqCst);
+        let revoked = revocation(StatusSource::Ocsp);
+        let all = log.members([&one, &other]);
+        all[0].0.uncommitted.report(vec![revoked]).await;
+        assert_eq!(all[1].0.uncommitted.statuses_about(revoked.of), [revoked]);
+        let file = other.join("revocations");
+        until(|| file.exists()).await;
+        drop(all);
+
+        let [(successor, _task)] = log.members([&other]);
+        assert_eq!(successor.uncommitted.statuses_about(revoked.of), [revoked]);
+        log.is_down.store(false, Ordering::SeqCst);
+        finalise(&log).await;
+        until(|| log.has_revoked(revoked.of) && !file.exists()).await;
+    }
+}
+
+#[tokio::test]
 async fn revocations_wait_for_the_end_of_an_upgrade_but_a_hold_that_has_ended_does_not() {
-    let log = Unsteady::default();
-    let (statuses, _task) = log.statuses();
+    let (log, dir) = (Unsteady::default(), tempfile::tempdir().unwrap());
+    let all = log.members([&dir.path().join("1"), &dir.path().join("2")]);
+    let [one, other] = all.each_ref().map(|(member, _)| &member.uncommitted);
     let [hold, lasting] = StatusSource::ALL.map(revocation);
     let release = CertificateStatus {
         revoked: false,
         as_of: NOW + Duration::from_secs(1),
         ..hold
     };
-    let reported = statuses.report(vec![hold, lasting]).now_or_never();
-    assert!(reported.is_some() && statuses.revokes(&[hold.of]));
-    statuses.report(vec![release]).await;
-    assert!(statuses.revokes(&[lasting.of]) && !statuses.revokes(&[hold.of]));
-    log.finalise().await;
+    one.report(vec![hold, lasting]).await;
+    assert!(other.revokes(&[hold.of]));
+    other.report(vec![release]).await;
+    until(|| !one.revokes(&[hold.of])).await;
+    assert!(one.revokes(&[lasting.of]) && !other.revokes(&[hold.of]));
+    finalise(&log).await;
     until(|| log.has_revoked(lasting.of)).await;
     assert!(!log.has_revoked(hold.of));
 }

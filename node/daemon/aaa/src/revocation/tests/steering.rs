@@ -48,7 +48,9 @@ async fn a_server_further_inside_is_sent_nothing() {
     for (scheme, least) in [("http", Reach::Private), ("https", Reach::Public)] {
         let url = format!("{scheme}://{}/", listener.local_addr().unwrap());
         let connected = fetcher().connect(&url.parse().unwrap(), least).await;
-        assert!(matches!(connected, Err(FetchError::Inwards(_))));
+        let error = connected.err().unwrap();
+        assert!(matches!(error, FetchError::Inwards(_)));
+        assert!(error.to_string().contains(&url) && !error.summary().contains("127.0.0.1"));
         let (mut stream, _) = listener.accept().await.unwrap();
         assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
     }

@@ -1,0 +1,116 @@
+//! Keeps a backlog that the log does not take, for want of a majority or of a finalised upgrade, on
+//! this member's disk and at the other members (invariant 20). Each statement has its issuer's
+//! date, so the members need no common order to agree on the latest.
+
+use super::{
+    Revocations,
+    backlog::{Backlog, decode, encode},
+};
+use evergate_catalog::log;
+use evergate_files::{Readers, write_anew};
+use evergate_state::{Command, DecodeError};
+use evergate_tasks::Task;
+use futures::future::join_all;
+use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The file in `state_dir`. It exists only while there is a backlog.
+const FILE: &str = "revocations";
+
+/// Time in which the log is expected to take a backlog, and between two offers to a member.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Time after which every member is offered everything again. It may have lost its disk.
+const REPETITION: Duration = Duration::from_secs(60);
+
+impl Revocations {
+    /// Reads the backlog that this member had before its restart.
+    pub(super) fn restore_backlog(&self) {
+        let path = self.state_dir.join(FILE);
+        let restored = fs::read(&path).and_then(|bytes| {
+            let taken = self.take_backlog(&bytes);
+            taken.map_err(io::Error::other)
+        });
+        if let Err(error) = restored
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            log!(RevocationsNotKept, "cannot read {path:?}: {error}");
+        }
+    }
+
+    /// Adds a part of a backlog to this member's.
+    pub(crate) fn take_backlog(&self, entry: &[u8]) -> Result<(), DecodeError> {
+        let commands = decode(entry)?;
+        self.uncommitted.change(|backlog| backlog.merge(&commands));
+        Ok(())
+    }
+
+    /// Follows the backlog. Never returns.
+    pub(super) async fn keep_backlog(&self) {
+        let mut changes = self.uncommitted.backlog.subscribe();
+        let (mut saved_version, mut repeated_at) = (0, Instant::now());
+        let mut told: BTreeMap<String, Backlog> = BTreeMap::new();
+        loop {
+            if self.uncommitted.has_place_in_log() {
+                sleep(PATIENCE).await;
+            }
+            let backlog = changes.borrow_and_update().clone();
+            let commands = Vec::from_iter(backlog.commands_beyond(&Backlog::default()));
+            let is_empty = commands.is_empty();
+            if std::mem::replace(&mut saved_version, backlog.version) != backlog.version {
+                self.save(commands).await;
+            }
+            if repeated_at.elapsed() >= REPETITION {
+                (told, repeated_at) = (BTreeMap::new(), Instant::now());
+            }
+            for member in self.connections.members() {
+                told.entry(member).or_default();
+            }
+            let offers = told.iter_mut();
+            join_all(offers.map(|(member, known)| self.offer(member, known, &backlog))).await;
+            self.uncommitted.safe_version.send_replace(backlog.version);
+            // The sender lives as long as `self`.
+            if is_empty {
+                let _ = changes.changed().await;
+            } else {
+                let _ = timeout(PATIENCE, changes.changed()).await;
+            }
+        }
+    }
+
+    /// Sends a member what it lacks of the backlog, and notes in `known` what it has taken.
+    async fn offer(&self, member: &str, known: &mut Backlog, backlog: &Backlog) {
+        for command in Vec::from_iter(backlog.commands_beyond(known)) {
+            let Ok(entry) = encode(&[command]) else {
+                return;
+            };
+            if !self.connections.hand_over(member.to_owned(), entry).await {
+                return;
+            }
+        }
+        if known.version != backlog.version {
+            known.clone_from(backlog);
+        }
+    }
+
+    async fn save(&self, commands: Vec<Command>) {
+        let path = self.state_dir.join(FILE);
+        let write = move || {
+            if let Err(error) = write(&path, &commands) {
+                log!(RevocationsNotKept, "cannot write {path:?}: {error}");
+            }
+        };
+        let _ = Task::contained("revocations").spawn_blocking(write).await;
+    }
+}
+
+fn write(path: &Path, commands: &[Command]) -> io::Result<()> {
+    if !commands.is_empty() {
+        let bytes = encode(commands).map_err(io::Error::other)?;
+        write_anew(path, &bytes, Readers::Owner)
+    } else if path.exists() {
+        fs::remove_file(path)
+    } else {
+        Ok(())
+    }
+}
