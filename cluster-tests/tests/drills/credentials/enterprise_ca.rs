@@ -317,7 +317,7 @@ fn a_crl_of_the_policy_does_not_hide_an_outage() -> Result<()> {
     let [_, crl] = pki.revoke(&[])?;
     let (ca, crl) = (peer.between.display(), crl.display());
     let [ca, crl] = [format!("cacert={ca}"), format!("crl={crl}")];
-    trio.members[owner].ctl(&["add", "authority", "issuer", &ca, &crl])?;
+    trio.members[owner].ctl(&["set", "authority", "issuer", "--create", &ca, &crl])?;
     trio.up(G)?;
     server.fail()?;
     trio.members[owner].ctl(&["reload"])?;

@@ -94,9 +94,9 @@ impl Gateway {
         let own = &self.certificate;
         let (ca, chain) = (own.between.display(), own.chain.display());
         for command in [
-            format!("add authority partners cacert={ca}"),
+            format!("set authority partners --create cacert={ca}"),
             format!(
-                "add connection partners pools=people encap=true local.auth=pubkey \
+                "set connection partners --create pools=people encap=true local.auth=pubkey \
                  local.id=gw.test local.certs={chain} remote.auth=pubkey \
                  remote.id=*.partner.test children.net={{}} children.net.local_ts=10.0.0.0/9"
             ),
