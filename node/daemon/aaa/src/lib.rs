@@ -37,6 +37,6 @@ pub trait Connections: Send + Sync {
     ) -> BoxFuture<'static, Option<Vec<u8>>>;
 
     /// Gives a member a part of the [backlog](credentials::MemberAuthenticator::take_backlog).
-    /// Returns whether it has taken that.
+    /// Returns whether it has taken that. An empty `entry` makes it hand over its own first.
     fn hand_over(&self, member: String, entry: Vec<u8>) -> BoxFuture<'static, bool>;
 }

@@ -147,7 +147,11 @@ async fn answer(
             done.map(Answer::KeyFile)
         }
         Some(Call::CrlPiece(request)) => crl_piece(node, &request).map(Answer::CrlPiece),
-        Some(Call::Backlog(backlog)) => take_backlog(node, &backlog.entry).map(Answer::Backlog),
+        Some(Call::Backlog(backlog)) => {
+            let taken = node.credentials.take_backlog(from, &backlog.entry).await;
+            taken.map_err(|error| AdminError::Unsupported(format!("the backlog {error}")))?;
+            Ok(Answer::Backlog(BacklogTaken {}))
+        }
         Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
         None => Err(AdminError::Unsupported(
             "this member does not support this call".into(),
@@ -160,12 +164,6 @@ fn crl_piece(node: &RunningMember, request: &CrlPieceRequest) -> Result<CrlPiece
     let bytes = node.credentials.crl_piece(&request.digest, offset);
     let missing = || AdminError::NotFound("this member does not have that CRL".into());
     bytes.map(|bytes| CrlPiece { bytes }).ok_or_else(missing)
-}
-
-fn take_backlog(node: &RunningMember, entry: &[u8]) -> Result<BacklogTaken, AdminError> {
-    let taken = node.credentials.take_backlog(entry);
-    taken.map_err(|error| AdminError::Unsupported(format!("the backlog {error}")))?;
-    Ok(BacklogTaken {})
 }
 
 /// Returns the local counters.

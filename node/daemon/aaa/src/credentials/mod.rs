@@ -103,8 +103,8 @@ impl MemberAuthenticator {
     ///
     /// # Errors
     /// If the entry cannot be read.
-    pub fn take_backlog(&self, entry: &[u8]) -> Result<(), DecodeError> {
-        self.revocations.take_backlog(entry)
+    pub async fn take_backlog(&self, from: &str, entry: &[u8]) -> Result<(), DecodeError> {
+        self.revocations.take_offer(from, entry).await
     }
 
     /// Fetches CRLs to find out whether they are available.

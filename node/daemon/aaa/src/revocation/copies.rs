@@ -102,7 +102,7 @@ impl Revocations {
     }
 
     /// The CRL of a record, from memory or from another member.
-    async fn obtain(&self, record: &CrlRecord) -> Option<Arc<Crl>> {
+    pub(super) async fn obtain(&self, record: &CrlRecord) -> Option<Arc<Crl>> {
         let crl = match self.crls.with_digest(&record.digest) {
             Some(crl) => crl,
             None => checked(self.download(record.digest).await?, record.clone()).await?,

@@ -201,15 +201,24 @@ impl CrlCache {
         failed_at + back_off
     }
 
-    /// Tries the URIs with an outage again, if they are due.
+    /// Tries the URIs with an outage again, if they are due, and those that were in use before a
+    /// reload. Their servers may be down when the next peer comes.
     pub(super) async fn retry(&self, now: UnixMillis) {
-        let uris: Vec<String> = {
+        let mut uris: Vec<String> = {
             let places = self.places.lock();
             let missed = places
                 .iter()
                 .filter(|(_, place)| place.outage(now).is_some());
             missed.map(|(uri, _)| uri.clone()).collect()
         };
+        for (uri, entry) in self.entries.all() {
+            if let Ok(entry) = entry.try_lock()
+                && entry.due == UnixMillis::default()
+                && now <= entry.value.looked + REFRESH
+            {
+                uris.push(uri);
+            }
+        }
         join_all(uris.iter().map(|uri| self.fetch_if_due(uri, now, false))).await;
     }
 

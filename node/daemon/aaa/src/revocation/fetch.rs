@@ -9,6 +9,7 @@ use evergate_http::client::{self, RequestError, Stream};
 use evergate_tasks::Task;
 use hyper::{Method, Request, StatusCode, header};
 use std::{
+    net::{IpAddr, Ipv4Addr},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -52,6 +53,8 @@ pub(super) enum FetchError {
         "the server redirects to {0}, which is further inside our networks than the server; if that is intended, name the destination in crl_uris or ocsp_uris of an authority"
     )]
     Inwards(String),
+    #[error("after a redirect: {0}")]
+    Redirected(Box<Self>),
 }
 
 impl FetchError {
@@ -60,6 +63,7 @@ impl FetchError {
     pub(super) fn summary(&self) -> String {
         let cause = match self {
             Self::Inwards(_) => "the server redirects further inside our networks",
+            Self::Redirected(error) => return format!("after a redirect: {}", error.summary()),
             Self::Tls(_) => "TLS fails",
             Self::Connect(error) if error.raw_os_error().is_none() => "cannot connect",
             Self::Connect(_)
@@ -143,8 +147,13 @@ impl Fetcher {
     ) -> Result<Vec<u8>, FetchError> {
         let mut url = Url::parse(uri).map_err(|_| FetchError::Uri)?;
         let mut least = Reach::Local;
-        for _ in 0..=MAX_REDIRECTS {
-            let (stream, reach) = self.connect(&url, least).await?;
+        for redirects in 0..=MAX_REDIRECTS {
+            let (stream, reach) = match self.connect(&url, least).await {
+                Err(error) if redirects > 0 && !matches!(error, FetchError::Inwards(_)) => {
+                    return Err(FetchError::Redirected(Box::new(error)));
+                }
+                connected => connected?,
+            };
             least = reach;
             let request = request(&url, content.clone())?;
             let response = client::send(stream, request, limit, received).await?;
@@ -161,8 +170,8 @@ impl Fetcher {
         Err(FetchError::Redirects)
     }
 
-    /// Connects to a server whose reach is at least `least`. That is judged by the connection and
-    /// before anything is sent, since a name may resolve differently each time.
+    /// Connects to a server whose reach is at least `least`. A name is judged by its connection
+    /// and before anything is sent, since it may resolve differently each time.
     pub(super) async fn connect(
         &self,
         url: &Url,
@@ -176,6 +185,10 @@ impl Fetcher {
         let host = url.host_str().ok_or(FetchError::Uri)?;
         let host = host.trim_matches(['[', ']']);
         let port = url.port_or_known_default().ok_or(FetchError::Uri)?;
+        let is_inwards = |ip: IpAddr| Reach::of(ip, Ipv4Addr::UNSPECIFIED.into()) < least;
+        if host.parse().is_ok_and(is_inwards) {
+            return Err(FetchError::Inwards(url.to_string()));
+        }
         let tcp = self.connections.connect(host.to_owned(), port).await?;
         let reach = Reach::of(tcp.peer_addr()?.ip(), tcp.local_addr()?.ip());
         if reach < least {

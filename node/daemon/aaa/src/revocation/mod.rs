@@ -57,8 +57,11 @@ pub(crate) struct Revocations {
     pub(crate) uncommitted: Uncommitted,
     responders: OcspCache,
     complaints: Complaints,
+    log: ReplicatedLog,
     connections: Arc<dyn Connections>,
     state_dir: PathBuf,
+    /// The gateways' epochs at which this member has last asked for the others' backlogs.
+    caught_up_at: tokio::sync::Mutex<Option<Vec<u32>>>,
     /// Whether the copies on the disk have been read.
     is_restored: watch::Sender<bool>,
     /// Notified when a check may have verified a CRL.
@@ -99,11 +102,13 @@ impl Revocations {
         let revocations = Self {
             crls: CrlCache::new(fetcher.clone(), crl_bytes),
             held: HeldCrls::default(),
-            uncommitted: Uncommitted::new(log),
+            uncommitted: Uncommitted::new(log.clone()),
             responders: OcspCache::new(fetcher),
             complaints: Complaints::default(),
+            log,
             connections,
             state_dir,
+            caught_up_at: tokio::sync::Mutex::default(),
             is_restored: watch::Sender::default(),
             examined: Notify::new(),
             reloaded_at: Mutex::default(),
@@ -131,6 +136,7 @@ impl Revocations {
     /// Queries OCSP responders first, since their responses are small and fresh, and falls back to
     /// CRLs.
     pub(crate) async fn gather(&self, sources: &RevocationSources, now: UnixMillis) -> Evidence {
+        self.catch_up().await;
         let answers = self.answers(sources, now).await;
         let is_settled = |certificate: &CertificateRef| {
             let mut said = answers.iter().filter(|answer| answer.of == *certificate);
@@ -210,8 +216,8 @@ impl Revocations {
         self.reloads.send_replace(());
     }
 
-    /// Tries failing servers again, so that an outage ends even if no peer comes. `calendar` tells
-    /// the time. Never returns.
+    /// Tries failing servers again, so that an outage ends even if no peer comes, and fetches after
+    /// a reload. `calendar` tells the time. Never returns.
     async fn retry(&self, calendar: impl Fn() -> UnixMillis) {
         let mut reloads = self.reloads();
         loop {

@@ -23,6 +23,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Time after which every member is offered everything again. It may have lost its disk.
 const REPETITION: Duration = Duration::from_secs(60);
 
+evergate_catalog::limits! {
+    /// Time that the first checks of certificates after a takeover wait for the other members'
+    /// revocations, and again for their CRLs, while an upgrade is not finalised. One may be dead.
+    const CATCH_UP: Duration = Duration::from_secs(2);
+}
+
 impl Revocations {
     /// Reads the backlog that this member had before its restart.
     pub(super) fn restore_backlog(&self) {
@@ -38,11 +44,47 @@ impl Revocations {
         }
     }
 
+    /// Answers another member's [offer](crate::Connections::hand_over).
+    pub(crate) async fn take_offer(&self, from: &str, entry: &[u8]) -> Result<(), DecodeError> {
+        if !entry.is_empty() {
+            return self.take_backlog(entry);
+        }
+        let backlog = self.uncommitted.backlog.borrow().clone();
+        self.offer(from, &mut Backlog::default(), &backlog).await;
+        Ok(())
+    }
+
     /// Adds a part of a backlog to this member's.
-    pub(crate) fn take_backlog(&self, entry: &[u8]) -> Result<(), DecodeError> {
+    fn take_backlog(&self, entry: &[u8]) -> Result<(), DecodeError> {
         let commands = decode(entry)?;
         self.uncommitted.change(|backlog| backlog.merge(&commands));
         Ok(())
+    }
+
+    /// Gets the others' backlogs, if a gateway has changed hands since the last time. This member
+    /// may have been down or cut off, and no log makes up for the offers that it has missed.
+    pub(super) async fn catch_up(&self) {
+        if self.uncommitted.has_place_in_log() {
+            return;
+        }
+        let epochs: Vec<u32> = self
+            .log
+            .read(|state| state.gateways().map(|(_, it)| it.epoch).collect());
+        let mut caught_up_at = self.caught_up_at.lock().await;
+        if caught_up_at.as_ref() == Some(&epochs) {
+            return;
+        }
+        let ask = |member: String| async move {
+            while !self.connections.hand_over(member.clone(), Vec::new()).await {
+                sleep(PATIENCE / 5).await;
+            }
+        };
+        let members = self.connections.members().into_iter();
+        let _ = timeout(CATCH_UP, join_all(members.map(ask))).await;
+        let in_force = self.uncommitted.crls_in_force();
+        let copies = in_force.iter().map(|record| self.obtain(record));
+        let _ = timeout(CATCH_UP, join_all(copies)).await;
+        *caught_up_at = Some(epochs);
     }
 
     /// Follows the backlog. Never returns.

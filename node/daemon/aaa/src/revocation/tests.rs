@@ -67,8 +67,8 @@ impl Loopback {
 
 impl Connections for Loopback {
     fn connect(&self, host: String, port: u16) -> BoxFuture<'static, std::io::Result<TcpStream>> {
-        assert_eq!(host, "127.0.0.1");
-        TcpStream::connect((host, port)).boxed()
+        assert!(["127.0.0.1", "inside.test"].contains(&&*host));
+        TcpStream::connect(("127.0.0.1", port)).boxed()
     }
 
     fn mark(&self) -> u32 {
@@ -90,8 +90,10 @@ impl Connections for Loopback {
     }
 
     fn hand_over(&self, _: String, entry: Vec<u8>) -> BoxFuture<'static, bool> {
-        let taken = self.other().map(|other| other.take_backlog(&entry));
-        std::future::ready(taken == Some(Ok(()))).boxed()
+        let other = self.other();
+        async move { other?.take_offer("other", &entry).await.ok() }
+            .map(|taken| taken.is_some())
+            .boxed()
     }
 }
 
@@ -198,6 +200,12 @@ async fn a_list_is_fetched_once_and_kept() {
         .at(&uris, &[], UnixMillis(NOW.0 + 3_700_000))
         .await;
     assert_eq!(count.load(Ordering::SeqCst), 2, "looked for a newer one");
+    // A reload waits for no peer, unless the list has fallen out of use.
+    for later in [3_800_000, 9_000_000] {
+        revocations.refresh().await;
+        revocations.retry(UnixMillis(NOW.0 + later)).await;
+        assert_eq!(count.load(Ordering::SeqCst), 3);
+    }
 }
 
 #[tokio::test]
@@ -328,7 +336,10 @@ async fn what_is_no_list_is_an_error() {
         (ok(b"no list"), "not a usable CRL"),
         (ok(&vec![0; MAX_CRL + 1]), "longer than 100000 bytes"),
         (redirect("/again"), "redirects more than"),
-        (redirect("file:///etc/hostname"), "not an HTTP or HTTPS URI"),
+        (
+            redirect("file:///etc/hostname"),
+            "after a redirect: not an HTTP",
+        ),
         (
             b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec(),
             "",

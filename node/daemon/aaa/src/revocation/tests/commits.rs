@@ -140,3 +140,18 @@ async fn revocations_wait_for_the_end_of_an_upgrade_but_a_hold_that_has_ended_do
     until(|| log.has_revoked(lasting.of)).await;
     assert!(!log.has_revoked(hold.of));
 }
+
+#[tokio::test]
+async fn a_member_that_has_missed_the_offers_asks_before_its_first_check() {
+    let (log, dir) = (Unsteady::default(), tempfile::tempdir().unwrap());
+    let all = log.members([&dir.path().join("1"), &dir.path().join("2")]);
+    // Without their tasks, the members offer nothing by themselves.
+    let [owner, successor] = all.map(|(member, _)| member);
+    let revoked = revocation(StatusSource::Crl);
+    (owner.uncommitted).change(|backlog| backlog.statuses.insert(revoked));
+    let sources = RevocationSources {
+        certificates: vec![revoked.of],
+        ..RevocationSources::default()
+    };
+    assert_eq!(successor.gather(&sources, NOW).await.answers, [revoked]);
+}
