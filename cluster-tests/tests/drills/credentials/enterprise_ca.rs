@@ -7,6 +7,7 @@ use evergate_cluster_tests::cluster::{FORMAT_2_ONLY, Gateway, MEMBERS, Pace, Tri
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant::{Invariant, has_nothing, refused};
+use evergate_cluster_tests::lab::Lab;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::ocsp::name_responder;
 use evergate_cluster_tests::pki::{Certificate, Key, Pki};
@@ -378,6 +379,51 @@ fn a_server_with_the_wrong_crl_is_an_outage_until_it_is_repaired() -> Result<()>
     alert_is(&trio.members[owner], true)?;
     logs_in_again(&mut trio)?;
     trio.finish().map(drop)
+}
+
+#[drill(idle)]
+fn a_login_under_another_ca_does_not_excuse_its_crl_in_the_wrong_place() -> Result<()> {
+    let files = Files::made_by(
+        "authority a a; authority b b; list a; list b; cp a.crl published.crl
+         host first a; host second b",
+    )?;
+    let uri = format!("file:{}", files.path("published.crl").display());
+    let mut gateway = format!(
+        "[secrets.all]\nsecret = 'of the gateway'\n\
+         [authorities.a]\ncacert = 'a.pem'\ncrl_uris = [{uri:?}]\n\
+         [authorities.b]\ncacert = 'b.pem'\ncrl = 'b.crl'\n"
+    );
+    let mut peers = "[secrets.all]\nsecret = 'of the gateway'\n".to_owned();
+    for (n, name) in ["first", "second"].into_iter().enumerate() {
+        gateway += &format!(
+            "[connections.{name}]\nremote = {{ auth = 'pubkey', id = '{name}.test' }}\n\
+             children.net = {{ local_ts = ['10.21.{n}.0/24'], remote_ts = ['10.20.{n}.0/24'] }}\n"
+        );
+        peers += &format!(
+            "[connections.{name}]\nremote_addrs = ['192.0.2.2']\n\
+             local = {{ auth = 'pubkey', certs = ['{name}.pem'], id = '{name}.test' }}\n\
+             children.net = {{ local_ts = ['10.20.{n}.0/24'], remote_ts = ['10.21.{n}.0/24'] }}\n\
+             [secrets.{name}]\nfile = '{name}.key'\n"
+        );
+    }
+    let mut lab = Lab::new(1500)?;
+    let host = lab.add_peer(1)?;
+    let gateway = files.member(&lab, "gw", &gateway)?;
+    let peers = files.member(&lab, &host, &peers)?;
+    peers.ctl(&["initiate", "first", "net"])?;
+
+    files.run("cp b.crl new; mv new published.crl")?;
+    gateway.ctl(&["reload"])?;
+    alert_is(&gateway, true)?;
+    peers.ctl(&["initiate", "second", "net"])?;
+    let (said, _) = gateway.diagnosis(&["doctor"])?;
+    ensure!(said.contains("is not signed by the key"), "{said}");
+
+    files.run("cp a.crl new; mv new published.crl")?;
+    gateway.ctl(&["reload"])?;
+    alert_is(&gateway, false)?;
+    lab.passed();
+    Ok(())
 }
 
 #[drill]

@@ -11,6 +11,7 @@ use evergate_ike::{
 use evergate_model::UnixMillis;
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
+use futures::future::join_all;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Different complaints that are kept. The certificates of one CA have the same.
@@ -83,16 +84,19 @@ impl Complaints {
 }
 
 impl Revocations {
-    /// Repeats the checks that have complaints.
+    /// Repeats the checks that have complaints, side by side: a server may be slow.
     pub(super) async fn repeat_checks(&self, now: UnixMillis) {
-        for (_, complaint) in self.complaints.current(now) {
-            let evidence = self.gather(&complaint.check.sources, now).await;
-            let examine = move || evidence.examine(complaint.check, now);
-            if let Ok(mut findings) = Task::contained("crl").spawn_blocking(examine).await {
-                // Our own attempts do not keep a complaint alive.
-                findings.complaint.needed_at = complaint.needed_at;
-                let _ = self.conclude(findings, now).await;
-            }
+        let all = self.complaints.current(now).into_iter();
+        join_all(all.map(|(_, complaint)| self.repeat_check(complaint, now))).await;
+    }
+
+    async fn repeat_check(&self, complaint: Complaint, now: UnixMillis) {
+        let evidence = self.gather(&complaint.check.sources, now).await;
+        let examine = move || evidence.examine(complaint.check, now);
+        if let Ok(mut findings) = Task::contained("crl").spawn_blocking(examine).await {
+            // Our own attempts do not keep a complaint alive.
+            findings.complaint.needed_at = complaint.needed_at;
+            let _ = self.conclude(findings, now).await;
         }
     }
 
@@ -105,7 +109,7 @@ impl Revocations {
         };
         format!(
             "no CRL at {places} gives the status of a peer's certificate: it is of another CA, or \
-             a complete CRL and its delta CRL do not fit together"
+             the delta CRL that it announces does not fit it"
         )
     }
 }

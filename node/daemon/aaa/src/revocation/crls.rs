@@ -49,7 +49,7 @@ struct Place {
     copies: Vec<(CrlRecord, Arc<Crl>)>,
     /// Set if the last fetch gave nothing current.
     failure: Option<Outage>,
-    /// The CRL that is the cause of that failure, until a check verifies it with the CA's new key.
+    /// The CRL that is the cause of that failure, until it is [proven](CrlCache::prove).
     unproven: Option<Arc<Crl>>,
     /// Whether other sources make up for that failure, which is then no outage.
     is_spare: bool,
@@ -58,13 +58,17 @@ struct Place {
 impl Place {
     fn fail(&mut self, why: String, now: UnixMillis) {
         self.failure = Some(Outage::after(self.failure.take(), why, now));
-        self.unproven = None;
     }
 
     /// The failure, unless nobody misses this place.
     fn outage(&self, now: UnixMillis) -> Option<&Outage> {
-        let is_cured = (self.unproven.as_ref()).is_some_and(|crl| crl.signer().is_some());
-        (self.failure.as_ref()).filter(|outage| !self.is_spare && !is_cured && outage.matters(now))
+        (self.failure.as_ref()).filter(|outage| !self.is_spare && outage.matters(now))
+    }
+
+    /// Whether a CRL is verified, and belongs here. Every check gets the CRLs of all `crl_uris`, so
+    /// it also verifies one that was put in the place of another CA's.
+    fn is_proven(&self, crl: &Arc<Crl>) -> bool {
+        crl.signer().is_some() && self.unproven.as_ref() != Some(crl)
     }
 
     fn lists(&self) -> Vec<Arc<Crl>> {
@@ -261,11 +265,10 @@ impl CrlCache {
         now: UnixMillis,
     ) -> Vec<Arc<Crl>> {
         let mut lists = self.one(uri, now, false).await;
+        self.prove(uri, issuer_keys).await;
         for crl in lists.iter().filter(|crl| has_unproven_deltas(crl)) {
-            let (crl, keys) = (Arc::clone(crl), issuer_keys.to_vec());
-            let verify = move || keys.iter().any(|key| crl.is_signed_by(key));
             // The CRL remembers the key that fits.
-            let _ = Task::contained("crl").spawn_blocking(verify).await;
+            is_signed_by_any(crl, issuer_keys).await;
         }
         let announced = delta_uris(&lists);
         let deltas = join_all(announced.iter().map(|uri| self.one(uri, now, false))).await;
@@ -277,6 +280,32 @@ impl CrlCache {
         }
         lists.extend(deltas);
         lists
+    }
+
+    /// Accepts a URI's new signer, if it is among the `issuer_keys` of a check, and has the name of
+    /// an earlier signer or is under a CA that the URI belongs to.
+    async fn prove(&self, uri: &str, issuer_keys: &[Vec<u8>]) {
+        let unproven = (self.places.lock().get(uri)).and_then(|place| place.unproven.clone());
+        let Some(crl) = unproven else { return };
+        let has_new_key = (self.proven(uri).iter()).any(|earlier| earlier.has_issuer_of(&crl));
+        if (has_new_key || self.fetcher.belongs_to(uri, issuer_keys))
+            && is_signed_by_any(&crl, issuer_keys).await
+        {
+            self.change(uri, |place| {
+                if place.unproven.as_ref() == Some(&crl) {
+                    place.failure = None;
+                }
+            });
+        }
+    }
+
+    /// The CRLs of a URI that are [proven](Place::is_proven).
+    fn proven(&self, uri: &str) -> Vec<Arc<Crl>> {
+        self.places.lock().get(uri).map_or_default(|place| {
+            let mut lists = place.lists();
+            lists.retain(|crl| place.is_proven(crl));
+            lists
+        })
     }
 
     /// The CRLs of one URI, for a check or an SA that needs them.
@@ -320,52 +349,46 @@ impl CrlCache {
                 return self.next_attempt(uri, now);
             }
         };
+        let earlier = self.proven(uri);
+        // A check must not see the CRL before it is known whether that is proven.
+        let has_other_signer = has_other_signer(&crl, &earlier).await;
+        let mut own = None;
         if cached.hash != hash {
             log!(CrlLoaded, uri, "loaded a CRL");
-            let (earlier, new) = (self.lists(uri), Arc::clone(&crl));
-            let proven = move || {
+            let new = Arc::clone(&crl);
+            let kept = move || {
                 let kept = earlier.into_iter().filter(|old| old.outlasts(&new));
                 kept.max_by_key(|old| old.this_update())
             };
-            let proven = Task::contained("crl").spawn_blocking(proven).await;
-            let own = std::iter::once(Arc::clone(&crl)).chain(proven.ok().flatten());
-            self.change(uri, |place| place.own = own.collect());
+            let kept = Task::contained("crl").spawn_blocking(kept).await;
+            let all = std::iter::once(Arc::clone(&crl)).chain(kept.ok().flatten());
+            own = Some(all.collect());
         }
         (cached.crl, cached.hash) = (Some(Arc::clone(&crl)), hash);
-        if self.has_other_signer(uri, &crl).await {
-            let text = format!("the CRL at {uri} is not signed by the key of the earlier ones");
-            self.change(uri, |place| {
-                place.fail(text, now);
-                place.unproven = Some(crl);
-            });
+        let next = crl.next_update();
+        let failure = match next.filter(|next| *next < now) {
+            _ if has_other_signer => Some("is not signed by the key of the earlier ones".into()),
+            Some(end) => Some(format!(
+                "ended on {}, and there is no newer one",
+                moment(end.0)
+            )),
+            None => None,
+        };
+        self.change(uri, |place| {
+            if let Some(own) = own {
+                place.own = own;
+            }
+            place.unproven = has_other_signer.then_some(crl);
+            match failure {
+                Some(what) => place.fail(format!("the CRL at {uri} {what}"), now),
+                None => place.failure = None,
+            }
+        });
+        if has_other_signer {
             return self.next_attempt(uri, now);
         }
-        let next = crl.next_update();
-        let failure = next.filter(|next| *next < now).map(|next| {
-            let end = moment(next.0);
-            format!("the CRL at {uri} ended on {end}, and there is no newer one")
-        });
-        self.change(uri, |place| match failure {
-            Some(text) => place.fail(text, now),
-            None => place.failure = None,
-        });
         let until = now + if is_http(uri) { REFRESH } else { REREAD };
         next.map_or(until, |next| until.min(next.max(now + BACK_OFF)))
-    }
-
-    /// Whether a URI has given verified CRLs, and their signer has not signed this one. A CA's new
-    /// key counts as soon as a check has verified the CRL with it.
-    async fn has_other_signer(&self, uri: &str, crl: &Arc<Crl>) -> bool {
-        let earlier = self.lists(uri);
-        let signers = earlier.iter().filter_map(|crl| crl.signer());
-        let signers = Vec::from_iter(signers.map(<[u8]>::to_vec));
-        if signers.is_empty() || crl.signer().is_some() {
-            return false;
-        }
-        let crl = Arc::clone(crl);
-        let is_foreign = move || !signers.iter().any(|key| crl.is_signed_by(key));
-        let is_foreign = Task::contained("crl").spawn_blocking(is_foreign).await;
-        is_foreign.unwrap_or(false)
     }
 
     /// Describes the outages.
@@ -379,7 +402,8 @@ impl CrlCache {
     pub(super) fn verified(&self) -> Vec<(CrlRecord, Arc<Crl>)> {
         let mut all = Vec::new();
         for (uri, place) in &*self.places.lock() {
-            all.extend(place.own.iter().filter_map(|crl| {
+            let proven = place.own.iter().filter(|crl| place.is_proven(crl));
+            all.extend(proven.filter_map(|crl| {
                 let record = CrlRecord {
                     uri: uri.clone(),
                     signer: crl.signer()?.to_vec(),
@@ -468,6 +492,23 @@ impl CrlCache {
             });
         })
     }
+}
+
+/// Whether there are `earlier` CRLs, and none of their signers has signed this one.
+async fn has_other_signer(crl: &Arc<Crl>, earlier: &[Arc<Crl>]) -> bool {
+    let signers = earlier.iter().filter_map(|crl| crl.signer());
+    let signers = Vec::from_iter(signers.map(<[u8]>::to_vec));
+    !signers.is_empty() && !is_signed_by_any(crl, &signers).await
+}
+
+async fn is_signed_by_any(crl: &Arc<Crl>, keys: &[Vec<u8>]) -> bool {
+    if let Some(signer) = crl.signer() {
+        return keys.iter().any(|key| key == signer);
+    }
+    let (crl, keys) = (Arc::clone(crl), keys.to_vec());
+    let verify = move || keys.iter().any(|key| crl.is_signed_by(key));
+    let verified = Task::contained("crl").spawn_blocking(verify).await;
+    verified.unwrap_or(false)
 }
 
 fn has_unproven_deltas(crl: &Crl) -> bool {

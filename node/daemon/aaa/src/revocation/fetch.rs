@@ -7,6 +7,7 @@ use evergate_gateway::log::ReplicatedLog;
 use evergate_handle::https::{self, host_anchors};
 use evergate_host::own_addresses;
 use evergate_http::client::{self, RequestError, Stream};
+use evergate_ike::certificate::Certificate;
 use evergate_tasks::Task;
 use hyper::{Method, Request, StatusCode, header};
 use std::{
@@ -99,6 +100,15 @@ impl Fetcher {
         let policy = self.log.read(|state| Arc::clone(state.policy()));
         let mut uris = policy.all_authorities().flat_map(|ca| &ca.crl_uris);
         uris.any(|own| own == uri)
+    }
+
+    /// Whether a chain with these issuers has a CA whose `crl_uris` have this URI, or no CA's do.
+    pub(super) fn belongs_to(&self, uri: &str, issuer_keys: &[Vec<u8>]) -> bool {
+        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        let owners = policy.all_authorities();
+        let mut owners = owners.filter(|ca| ca.crl_uris.iter().any(|own| own == uri));
+        let is_issuer = |der| Certificate::parse(der).is_ok_and(|c| issuer_keys.contains(&c.spki));
+        !self.is_configured(uri) || owners.any(|ca| is_issuer(&ca.certificate))
     }
 
     /// Sends a GET and returns the response body, up to `limit` bytes.

@@ -1,4 +1,5 @@
 mod commits;
+mod misplaced;
 mod sharing;
 mod steering;
 
@@ -468,6 +469,6 @@ async fn an_older_or_forged_list_does_not_displace_a_verified_one() {
     fetch(signed(2026, &new_key)).await;
     assert_eq!(cache.failures(NOW).len(), 1);
     let spki = rcgen::PublicKeyData::subject_public_key_info(&new_key);
-    assert!(cache.lists(&uris[0])[0].is_signed_by(&spki));
+    cache.at(&uris, &[spki], NOW).await;
     assert!(cache.failures(NOW).is_empty(), "the CA has a new key");
 }
