@@ -214,6 +214,7 @@ fn no_kind_of_list_lets_a_revoked_peer_in() -> Result<()> {
 
 #[drill]
 fn a_crl_that_would_undo_a_revocation_is_never_dropped_in_silence() -> Result<()> {
+    const WARNING: &str = "older than the one in force";
     let files = Files::made_by(
         "authority root root; host stolen root
          list root; mv root.crl older.crl; cp older.crl own.crl
@@ -221,7 +222,7 @@ fn a_crl_that_would_undo_a_revocation_is_never_dropped_in_silence() -> Result<()
     )?;
     let lab = Lab::new(1500)?;
     let tables = "[authorities.root]\ncacert = 'root.pem'\ncrl = 'own.crl'";
-    let member = files.member(&lab, "gw", tables)?;
+    let mut member = files.member(&lab, "gw", tables)?;
     let crl = |name: &str| format!("crl={}", files.path(name).display());
     member.ctl(&["set", "authority", "root", &crl("root.crl")])?;
     let older = crl("older.crl");
@@ -232,8 +233,13 @@ fn a_crl_that_would_undo_a_revocation_is_never_dropped_in_silence() -> Result<()
         &["reload"],
     ] {
         let said = member.ctl(command)?;
-        assert!(said.contains("older than the one in force"), "{said}");
+        assert_eq!(said.matches(WARNING).count(), 1, "{said}");
     }
+    member.stop()?;
+    let changed = format!("{tables}\n[secrets.new]\nsecret = 'a reason to read the file'");
+    std::fs::write(files.path("gw.toml"), changed)?;
+    member.start_again(&[])?;
+    assert!(member.log()?.contains(WARNING));
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use evergate_api::{
     changes::{ChangeError, admit, commit},
 };
 use evergate_catalog::log;
-use evergate_changes::{Admitted, Change, Origin, Refused};
+use evergate_changes::{Admitted, Change, Origin, Refused, kept_crls};
 use evergate_cluster::Replica;
 use evergate_config::{
     Config, FileStamps, MemberTable, PresentTables,
@@ -104,7 +104,8 @@ pub fn note(config: &Config, member: &MemberTable) -> anyhow::Result<()> {
 }
 
 /// The policy that results from the file. A table that was removed from the file of a standalone
-/// member is cleared: otherwise its last user or secret could not be removed.
+/// member is cleared: otherwise its last user or secret could not be removed. The result has the
+/// CRLs that stay in force, so the door cannot tell of [those of the file](kept_crls).
 fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy {
     let seen = SeenFile::read(&member.state_dir).filter(|_| config.cluster.is_none());
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
@@ -138,6 +139,9 @@ pub(crate) async fn at_start(
             break;
         }
         let policy = resulting(config, member, &present);
+        for warning in kept_crls(&config.policy, &present) {
+            log!(PolicyKept, version, "{warning}");
+        }
         if version != 0 && policy == *present {
             return note(config, member);
         }
@@ -264,8 +268,7 @@ pub async fn reload(node: &RunningMember, config: &Config, force: bool) -> anyho
     };
     node.gateways.adopt_policy(&node.policy()).await;
     note(config, member)?;
-    // The door has seen the policy with the CRLs in force, and not those of the file.
-    let warnings = evergate_changes::kept_crls(&config.policy, &present);
+    let warnings = kept_crls(&config.policy, &present);
     Ok([vec![result], warnings].concat().join("; "))
 }
 

@@ -85,6 +85,7 @@ impl PolicyCall<'_> {
                 done => break (before, done?),
             }
         };
+        warnings.retain(|warning| !review.warnings.contains(warning));
         warnings.extend(review.warnings);
         warnings.extend(self.warnings_of_host(&review.after));
         Ok(ApplyConfigResponse {

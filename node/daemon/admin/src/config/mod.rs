@@ -196,10 +196,11 @@ impl PolicyCall<'_> {
             request.version.unwrap_or_else(|| previous(self.node, now)),
         );
         let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
+        // The users' CA puts the CRLs in force into the policy before the door sees it.
+        let warnings = evergate_changes::kept_crls(&earlier, &self.node.policy());
         let earlier = crate::pki::brought_up_to_date(self.node, earlier).await?;
         let given = (&PresentTables::all(), &*earlier, &Forced::new());
-        self.change(given, Origin::Rollback, terms, Vec::new())
-            .await
+        self.change(given, Origin::Rollback, terms, warnings).await
     }
 }
 
