@@ -378,13 +378,18 @@ fn a_server_with_the_wrong_crl_is_an_outage_until_it_is_repaired() -> Result<()>
     trio.doctor_says(owner, &["/base is not signed by the key"])?;
     alert_is(&trio.members[owner], true)?;
     logs_in_again(&mut trio)?;
+    let successor = take_over(&mut trio)?;
+    until(secs(60), "the successor raises the alert", || {
+        let (alerts, _) = trio.members[successor].diagnosis(&["alerts"])?;
+        Ok(alerts.contains(&format!("at m{}, the CRL", successor + 1)))
+    })?;
     trio.finish().map(drop)
 }
 
 #[drill(idle)]
 fn a_login_under_another_ca_does_not_excuse_its_crl_in_the_wrong_place() -> Result<()> {
     let files = Files::made_by(
-        "authority a a; authority b b; list a; list b; cp a.crl published.crl
+        "authority a a; authority b b; list a; list b; cp b.crl published.crl
          host first a; host second b",
     )?;
     let uri = format!("file:{}", files.path("published.crl").display());
@@ -411,7 +416,17 @@ fn a_login_under_another_ca_does_not_excuse_its_crl_in_the_wrong_place() -> Resu
     let gateway = files.member(&lab, "gw", &gateway)?;
     let peers = files.member(&lab, &host, &peers)?;
     peers.ctl(&["initiate", "first", "net"])?;
+    let (said, _) = gateway.diagnosis(&["doctor"])?;
+    ensure!(
+        said.contains("no CRL at the addresses in crl_uris"),
+        "{said}"
+    );
 
+    files.run("cp a.crl new; mv new published.crl")?;
+    gateway.ctl(&["reload"])?;
+    until(secs(60), "the right CRL is verified", || {
+        Ok(!gateway.diagnosis(&["doctor"])?.0.contains("crl_uris"))
+    })?;
     files.run("cp b.crl new; mv new published.crl")?;
     gateway.ctl(&["reload"])?;
     alert_is(&gateway, true)?;

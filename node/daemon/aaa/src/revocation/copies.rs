@@ -3,7 +3,7 @@
 //! The log has only a record of each CRL. A member gets the CRL itself from its own disk or from
 //! another member, since the server may be down, or behind a tunnel that only the owner has.
 
-use super::Revocations;
+use super::{Revocations, crls::is_signed_by_any};
 use base16ct::HexDisplay;
 use evergate_catalog::log;
 use evergate_files::{Readers, create_directory, write_anew};
@@ -14,6 +14,7 @@ use futures::{FutureExt, future::select_ok};
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    slice,
     sync::Arc,
     time::Duration,
 };
@@ -104,8 +105,9 @@ impl Revocations {
     /// The CRL of a record, from memory or from another member.
     pub(super) async fn obtain(&self, record: &CrlRecord) -> Option<Arc<Crl>> {
         let crl = match self.crls.with_digest(&record.digest) {
-            Some(crl) => crl,
-            None => checked(self.download(record.digest).await?, record.clone()).await?,
+            // A member without logins has fetched it, but not verified it.
+            Some(crl) if is_signed_by_any(&crl, slice::from_ref(&record.signer)).await => crl,
+            _ => checked(self.download(record.digest).await?, record.clone()).await?,
         };
         self.crls.adopt_copy(record, Arc::clone(&crl));
         Some(crl)

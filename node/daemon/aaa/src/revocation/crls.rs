@@ -9,7 +9,10 @@ use super::{
 };
 use evergate_catalog::log;
 use evergate_gateway::service::authenticator::FetchedCrls;
-use evergate_ike::certificate::{Crl, is_http};
+use evergate_ike::{
+    certificate::{Crl, is_http},
+    policy::Policy,
+};
 use evergate_model::UnixMillis;
 use evergate_state::{CrlRecord, MAX_CRL_RECORDS};
 use evergate_sync::Mutex;
@@ -89,6 +92,8 @@ pub(crate) struct CrlCache {
     fetched: watch::Sender<FetchedCrls>,
     /// Notified when every entry was made due.
     refreshed: Notify,
+    /// The policy at the last check.
+    policy: Mutex<Arc<Policy>>,
 }
 
 impl CrlCache {
@@ -101,6 +106,7 @@ impl CrlCache {
             places: Mutex::default(),
             fetched: watch::Sender::default(),
             refreshed: Notify::new(),
+            policy: Mutex::default(),
         }
     }
 
@@ -157,6 +163,22 @@ impl CrlCache {
         self.refreshed.notify_waiters();
     }
 
+    /// Makes every entry due if the policy has got a new CA, which may publish where a former one
+    /// did.
+    pub(super) async fn follow_authorities(&self) {
+        let present = self.fetcher.policy();
+        let former = std::mem::replace(&mut *self.policy.lock(), Arc::clone(&present));
+        let is_known = |der: &Vec<u8>| former.all_authorities().any(|ca| ca.certificate == *der);
+        if !Arc::ptr_eq(&former, &present)
+            && former.all_authorities().next().is_some()
+            && !present
+                .all_authorities()
+                .all(|ca| is_known(&ca.certificate))
+        {
+            self.refresh().await;
+        }
+    }
+
     /// Those of these URIs that give nothing current, and of the URIs of the delta CRLs that
     /// `issuer_keys` have announced in `lists`. The policy's own URIs are never spare: the operator
     /// can remove them, and they may be of another CA.
@@ -178,6 +200,12 @@ impl CrlCache {
                 .is_some_and(|place| place.failure.is_some())
         };
         self.named_by_ca(all.filter(fails))
+    }
+
+    /// Whether one of these URIs is in the `crl_uris` of a CA among the `issuer_keys`.
+    pub(super) fn has_own_uri(&self, uris: &[String], issuer_keys: &[Vec<u8>]) -> bool {
+        let mut configured = uris.iter().filter(|uri| self.fetcher.is_configured(uri));
+        configured.any(|uri| self.fetcher.belongs_to(uri, issuer_keys))
     }
 
     /// Those of these URIs that the policy does not have.
@@ -427,6 +455,10 @@ impl CrlCache {
     pub(super) fn adopt_copy(&self, record: &CrlRecord, crl: Arc<Crl>) {
         self.change(&record.uri, |place| {
             place.copies.retain(|(old, _)| !old.is_version_of(record));
+            // The member that has put it in force has proven it.
+            if place.unproven.as_ref() == Some(&crl) {
+                place.failure = None;
+            }
             place.copies.push((record.clone(), crl));
         });
     }
@@ -501,7 +533,7 @@ async fn has_other_signer(crl: &Arc<Crl>, earlier: &[Arc<Crl>]) -> bool {
     !signers.is_empty() && !is_signed_by_any(crl, &signers).await
 }
 
-async fn is_signed_by_any(crl: &Arc<Crl>, keys: &[Vec<u8>]) -> bool {
+pub(super) async fn is_signed_by_any(crl: &Arc<Crl>, keys: &[Vec<u8>]) -> bool {
     if let Some(signer) = crl.signer() {
         return keys.iter().any(|key| key == signer);
     }

@@ -7,7 +7,7 @@ use evergate_gateway::log::ReplicatedLog;
 use evergate_handle::https::{self, host_anchors};
 use evergate_host::own_addresses;
 use evergate_http::client::{self, RequestError, Stream};
-use evergate_ike::certificate::Certificate;
+use evergate_ike::{certificate::Certificate, policy::Policy};
 use evergate_tasks::Task;
 use hyper::{Method, Request, StatusCode, header};
 use std::{
@@ -95,16 +95,21 @@ impl Fetcher {
         Self { connections, log }
     }
 
+    /// The policy in force.
+    pub(super) fn policy(&self) -> Arc<Policy> {
+        self.log.read(|state| Arc::clone(state.policy()))
+    }
+
     /// Whether the policy has this URI of a CRL. Otherwise a CA has named it.
     pub(super) fn is_configured(&self, uri: &str) -> bool {
-        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        let policy = self.policy();
         let mut uris = policy.all_authorities().flat_map(|ca| &ca.crl_uris);
         uris.any(|own| own == uri)
     }
 
     /// Whether a chain with these issuers has a CA whose `crl_uris` have this URI, or no CA's do.
     pub(super) fn belongs_to(&self, uri: &str, issuer_keys: &[Vec<u8>]) -> bool {
-        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        let policy = self.policy();
         let owners = policy.all_authorities();
         let mut owners = owners.filter(|ca| ca.crl_uris.iter().any(|own| own == uri));
         let is_issuer = |der| Certificate::parse(der).is_ok_and(|c| issuer_keys.contains(&c.spki));
@@ -218,7 +223,7 @@ impl Fetcher {
     async fn secured(&self, host: &str, tcp: TcpStream) -> Result<Box<dyn Stream>, String> {
         let of_host = Task::contained("host-anchors").spawn_blocking(host_anchors);
         let mut anchors = of_host.await.unwrap_or_default();
-        let policy = self.log.read(|state| Arc::clone(state.policy()));
+        let policy = self.policy();
         anchors.extend(policy.all_authorities().map(|ca| ca.certificate.clone()));
         let connector = https::Connector::trusting(anchors).map_err(|e| e.to_string())?;
         let tls = connector.connect(host, tcp).await;

@@ -142,6 +142,7 @@ impl Revocations {
     /// CRLs.
     pub(crate) async fn gather(&self, sources: &RevocationSources, now: UnixMillis) -> Evidence {
         self.catch_up().await;
+        self.crls.follow_authorities().await;
         let answers = self.answers(sources, now).await;
         let is_settled = |certificate: &CertificateRef| {
             let mut said = answers.iter().filter(|answer| answer.of == *certificate);
@@ -209,14 +210,18 @@ impl Revocations {
             self.crls.set_spare(uri, *is_spare).await;
         }
         let (complaint, mut flaws) = (findings.complaint, findings.flaws);
-        let is_unexplained = findings.has_useless_lists
+        let sources = &complaint.check.sources;
+        // A certificate that names no source needs no status, but the operator expects one.
+        let lacks_own_list = findings.statuses.is_empty()
+            && (self.crls).has_own_uri(&sources.crl_uris, &sources.issuer_keys);
+        let is_unexplained = (findings.has_useless_lists || lacks_own_list)
             && flaws.iter().all(|(_, texts)| texts.is_empty())
             && self.outages(now).is_empty();
         if is_unexplained && let Some((_, texts)) = flaws.first_mut() {
             texts.push(self.useless_lists(&complaint.check));
         }
         self.complaints.note(flaws, &complaint);
-        if complaint.is_refusal {
+        if complaint.is_refusal || lacks_own_list {
             self.crls.hasten(&complaint.check.sources.crl_uris);
         }
         self.uncommitted.report(findings.statuses).await;

@@ -39,7 +39,7 @@ pub(super) async fn findings(
         Some(Connection { name, .. }) => (
             Severity::Error,
             format!(
-                "{what}. Connection {name:?} refuses such a peer, unless its last status is current or, under \"ifuri\", has ended less than {} hours ago",
+                "{what}. Connection {name:?} refuses such a peer, unless its last status is current or, under \"ifuri\", has ended less than {} hours ago, or its certificate names no source",
                 STATUS_GRACE.as_secs() / 3600
             ),
         ),

@@ -87,4 +87,12 @@ async fn only_the_ca_of_an_address_can_give_it_a_new_signer() {
     assert!(fails_after_login(&[&successor]).await);
     trust(1, "successor").await;
     assert!(!fails_after_login(&[&successor]).await);
+
+    // The first login under a new CA does not rely on what was fetched for the former one.
+    cache.follow_authorities().await;
+    publish(own.list(2026));
+    trust(2, "own").await;
+    cache.follow_authorities().await;
+    let lists = cache.at(&uris, &[own.key()], NOW).await;
+    assert!(lists[0].is_signed_by(&own.key()) && cache.failures(NOW).is_empty());
 }

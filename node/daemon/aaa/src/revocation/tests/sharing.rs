@@ -82,3 +82,26 @@ async fn a_verified_list_reaches_all_members_and_outlasts_them_and_its_server() 
         assert!(found.len() == 1 && alone.crls.outdated(&in_force) == found);
     }
 }
+
+#[tokio::test]
+async fn a_new_signer_that_one_member_has_accepted_is_no_fault_at_another() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("ca.crl");
+    let uris = [format!("file:{}", path.display())];
+    let log = MemoryLog::default();
+    let dirs = ["owner", "standby"].map(|name| dir.path().join(name));
+    let [(owner, _first), (standby, _second)] = members(&log, &log.1, [&dirs[0], &dirs[1]]);
+    for (year, failures) in [(2024, 0), (2025, 1)] {
+        let key = KeyPair::generate().unwrap();
+        std::fs::write(&path, long_list(&key, year)).unwrap();
+        standby.crls.refresh().await;
+        let fetched = standby.crls.at(&uris, &[], NOW).await.remove(0);
+        assert_eq!(standby.outages(NOW).len(), failures);
+
+        let keys = [key.subject_public_key_info()];
+        owner.crls.refresh().await;
+        assert!(owner.crls.at(&uris, &keys, NOW).await[0].is_signed_by(&keys[0]));
+        owner.examined.notify_one();
+        until(|| fetched.signer().is_some() && standby.outages(NOW).is_empty()).await;
+    }
+}
