@@ -6,6 +6,7 @@ use evergate_text::precise_moment;
 use hyper::Uri;
 use serde_json::{Value, json};
 use std::time::Duration;
+use url::form_urlencoded;
 
 evergate_catalog::limits! {
     /// Time after which Alertmanager gets the alerts again. It resolves an alert that is not
@@ -56,10 +57,10 @@ impl Format {
         } else if is_in("chat.googleapis.com") {
             Self::GoogleChat
         } else if url.path().ends_with("/api/v2/alerts") {
-            let mut query = url.query().unwrap_or_default().split('&');
-            let cluster = query.find_map(|pair| pair.strip_prefix("cluster="));
+            let mut query = form_urlencoded::parse(url.query().unwrap_or_default().as_bytes());
+            let cluster = query.find_map(|(key, value)| (key == "cluster").then_some(value));
             Self::Alertmanager {
-                cluster: cluster.unwrap_or_default().to_owned(),
+                cluster: cluster.unwrap_or_default().into_owned(),
             }
         } else {
             Self::Json
@@ -181,8 +182,15 @@ fn escaped(text: &str) -> String {
 }
 
 /// Text for a chat that we do not know, and that may show an escape as it is. Look-alikes replace
-/// the characters that begin a tag or a labelled link, or that end a block of code.
+/// the characters that begin a tag, a mention or a labelled link, or that end a block of code.
 fn inert(text: &str) -> String {
     let text = text.replace('<', "‹").replace('>', "›");
-    text.replace('`', "'").replace("](", "] (")
+    let text = text.replace('`', "'").replace("](", "] (");
+    // Within a word, as in an e-mail address, the sign mentions nobody.
+    let before = std::iter::once(' ').chain(text.chars());
+    let each = before.zip(text.chars()).map(|pair| match pair {
+        (before, '@') if !before.is_ascii_alphanumeric() => '＠',
+        (_, other) => other,
+    });
+    each.collect()
 }

@@ -83,7 +83,7 @@ fn a_strangers_identity_stays_text_in_every_format() {
     assert_eq!(chat["text"], title);
     assert_eq!(widget["textParagraph"]["text"], html);
 
-    let inert = "‹!channel› ‹users/all› ‹at›all‹/at› ''' @all [help] (https://a.test) \
+    let inert = "‹!channel› ‹users/all› ‹at›all‹/at› ''' ＠all [help] (https://a.test) \
                  ‹https://a.test|help› &lt;";
     let own = of(Format::Json);
     let text = format!("{title}\n```\nno traffic passes\nraised: {inert}\n```");
