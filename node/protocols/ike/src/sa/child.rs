@@ -613,10 +613,15 @@ impl<'e> EstablishedContext<'_, 'e> {
         } else if reason == CloseReason::Withdrawn {
             self.expect_child();
         }
+        // A peer ends its rekey by deleting the old SA.
+        let is_replaced = successor.is_some() || gone.state == ChildState::Replaced;
         self.report(IkeEvent::ChildClosed {
             name: gone.name,
             spi_in,
-            reason,
+            reason: match reason {
+                CloseReason::DeletedByPeer if is_replaced => CloseReason::Rekeyed,
+                other => other,
+            },
         });
     }
 }
