@@ -2,6 +2,7 @@
 
 use super::{PLACEHOLDER, Tunnel, Vendor, Written, escaped, joined};
 use evergate_ike::identity::Identity;
+use std::time::Duration;
 
 pub(super) const STRONGSWAN: Vendor = Vendor {
     id: "strongswan",
@@ -95,6 +96,14 @@ fn suffix(index: usize) -> String {
     }
 }
 
+/// The `rekey_time` and `rand_time`, in seconds, with which the peer rekeys before we do. A rekey
+/// by the peer is only refused in holdover, whereas ours can be interrupted.
+fn earlier_rekey(rekey_time: Duration, rand_time: Duration) -> (u64, u64) {
+    let our_earliest = rekey_time - rand_time.min(rekey_time / 2);
+    let seconds = our_earliest.as_secs() - our_earliest.as_secs() / 10;
+    (seconds, seconds / 10)
+}
+
 fn strongswan(t: &Tunnel) -> Written {
     let name = t.name();
     let address = t.address;
@@ -117,8 +126,10 @@ fn strongswan(t: &Tunnel) -> Written {
         Identity::Address(address) => address.to_string(),
         other => format!("\"{}\"", escaped(&other.to_string())),
     };
-    let ike_time = t.connection.rekey_time.as_secs();
-    let esp_time = t.child.rekey_time.as_secs();
+    let (ike_time, ike_random) = earlier_rekey(t.connection.rekey_time, t.connection.rand_time);
+    let (esp_time, esp_random) = earlier_rekey(t.child.rekey_time, t.child.rand_time);
+    let ike_over = t.connection.over_time.as_secs();
+    let esp_life = t.child.life_time.as_secs();
     // strongSwan never repeats a failed login. If we cannot call it, its next packet must.
     let start_action = match t.connection.can_call_peer() {
         true => "start",
@@ -135,6 +146,8 @@ fn strongswan(t: &Tunnel) -> Written {
                 remote_ts = {ours}
                 esp_proposals = {esp}
                 rekey_time = {esp_time}s
+                rand_time = {esp_random}s
+                life_time = {esp_life}s
                 start_action = {start_action}
                 close_action = start
                 dpd_action = restart
@@ -149,6 +162,8 @@ fn strongswan(t: &Tunnel) -> Written {
         remote_addrs = {address}
         proposals = {ike}{hybrid}
         rekey_time = {ike_time}s
+        rand_time = {ike_random}s
+        over_time = {ike_over}s
         dpd_delay = 30s
         keyingtries = 0
         local {{
@@ -182,6 +197,13 @@ fn evergate(t: &Tunnel) -> Written {
     let their_id = escaped(&t.their_id.to_string());
     let ike_time = t.connection.rekey_time.as_secs();
     let esp_time = t.child.rekey_time.as_secs();
+    let [ike_random, ike_over, esp_random, esp_life] = [
+        t.connection.rand_time,
+        t.connection.over_time,
+        t.child.rand_time,
+        t.child.life_time,
+    ]
+    .map(|time| time.as_secs());
     let mut text = format!(
         r#"[secrets.{name}]
 ids = ["{our_id}"]
@@ -191,6 +213,8 @@ secret = "{PLACEHOLDER}"
 remote_addrs = ["{address}"]
 proposals = {ike:?}
 rekey_time = "{ike_time}s"
+rand_time = "{ike_random}s"
+over_time = "{ike_over}s"
 dpd_delay = "30s"
 always_up = true
 local.id = "{their_id}"
@@ -208,6 +232,8 @@ local_ts = ["{theirs}"]
 remote_ts = ["{ours}"]
 esp_proposals = {esp:?}
 rekey_time = "{esp_time}s"
+rand_time = "{esp_random}s"
+life_time = "{esp_life}s"
 start_action = "start"
 "#
         );

@@ -230,6 +230,13 @@ impl Site {
         if self.vendor.id == "aws" {
             child.insert("rekey_time".into(), "50m".into());
         }
+        // An SA whose rekey is due must outlast a holdover. A cloud has lifetimes of its own.
+        if !is_cloud {
+            child.extend(toml! {
+                life_time = "130m"
+                rand_time = "6m"
+            });
+        }
         let dpd_delay = if is_cloud { "10s" } else { "30s" };
         let mut connection = toml! {
             proposals = (self.proposals(present))
@@ -238,6 +245,12 @@ impl Site {
             local = { id = own_id }
             remote = { id = peer_id }
         };
+        if !is_cloud {
+            connection.extend(toml! {
+                over_time = "70m"
+                rand_time = "24m"
+            });
+        }
         let children = Table::from_iter([("net".to_owned(), toml::Value::Table(child))]);
         connection.insert("children".into(), children.into());
         if !self.peer.is_empty() {
