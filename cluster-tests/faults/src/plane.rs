@@ -188,6 +188,7 @@ impl DataPlane for InterceptedPlane {
         fn last_packets(spi_in: u32) -> Option<LastPackets>;
         fn replay_edges(spis: &[u32]) -> Vec<(u32, u64)>;
         fn totals() -> Totals;
+        fn has_stuck_thread() -> bool;
         fn protect(prefixes: Vec<ProtectedPrefix>) -> PlaneResult;
         fn unprotect_all() -> PlaneResult;
         fn protect_more(prefixes: &[ProtectedPrefix]) -> PlaneResult;

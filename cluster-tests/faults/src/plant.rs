@@ -20,7 +20,7 @@ use evergate_ike::{
 };
 use evergate_member::{
     machine::{Conflict, ConflictDetector},
-    uplinks::{LinkReport, LinkSensor, Surveyor},
+    uplinks::{LinkReport, LinkSensor, MemberPaths, Surveyor},
 };
 use evergate_model::{GatewayId, SaId};
 use evergate_ownership::survey::LinkView;
@@ -441,8 +441,12 @@ impl ConflictDetector for DeafDetector {
 pub(crate) struct NoSurvey(pub(crate) Box<dyn LinkSensor>);
 
 impl LinkSensor for NoSurvey {
-    fn check(&mut self, policy: Arc<Policy>) -> BTreeMap<GatewayId, LinkReport> {
-        self.0.check(policy)
+    fn check(
+        &mut self,
+        policy: Arc<Policy>,
+        members: &MemberPaths,
+    ) -> BTreeMap<GatewayId, LinkReport> {
+        self.0.check(policy, members)
     }
 
     fn ask(&mut self, _: GatewayId, _: &Surveyor, _: bool) {}

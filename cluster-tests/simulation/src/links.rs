@@ -7,7 +7,7 @@ use crate::{
     world::{WorldState, world},
 };
 use evergate_ike::policy::Policy;
-use evergate_member::uplinks::{LinkReport, LinkSensor, Surveyor, UplinkFault};
+use evergate_member::uplinks::{LinkReport, LinkSensor, MemberPaths, Surveyor, UplinkFault};
 use evergate_model::GatewayId;
 use evergate_ownership::survey::{LinkView, Neighbours, Role};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
@@ -153,7 +153,7 @@ impl SimulatedSensor {
 }
 
 impl LinkSensor for SimulatedSensor {
-    fn check(&mut self, policy: Arc<Policy>) -> BTreeMap<GatewayId, LinkReport> {
+    fn check(&mut self, policy: Arc<Policy>, _: &MemberPaths) -> BTreeMap<GatewayId, LinkReport> {
         let faults = Side::BOTH.map(|side| world().scene().cuts.ports.fault(self.host, side));
         let mut report = LinkReport {
             is_deaf: faults[0].is_some(),

@@ -1,11 +1,13 @@
 //! Members that run, but make little or no progress. All settings are the defaults.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Trio, place};
+use evergate_cluster_tests::cluster::{Gateway, Trio, place};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::overload::Overload;
+use evergate_cluster_tests::process::Process;
 use evergate_cluster_tests::sa::Endpoint;
+use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
@@ -42,6 +44,28 @@ fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<
     rekeyed.ike_only().are_still(&up.ike_only())?;
     flow.runs(20, secs(10))?;
     flow.stop().has_no_duplicate()?;
+    trio.finish().map(drop)
+}
+
+#[drill(idle)]
+fn so_does_a_packet_thread_that_hangs() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    trio.start_members(&[])?;
+    let up = trio.up(G)?;
+    let flow = trio.traffic(V4, 10)?;
+    for threads in ["evergate-in", "evergate-out"] {
+        let owner = trio.active(G)?;
+        let pid = trio.members[owner].process()?.pid().to_string();
+        let freeze = ["python3", "-c", include_str!("freeze.py"), &pid, threads];
+        let _tracer = Process::start(&freeze, &[], &trio.lab.dir().join("freeze.log"))?;
+        trio.members[owner].wait_for_end()?;
+        trio.active(G)?;
+        flow.runs(20, secs(30))?;
+        ensure!(trio.members[owner].log()?.contains("workers-stalled"));
+        trio.start_again(owner)?;
+    }
+    flow.stop().has_no_duplicate()?;
+    trio.keeps(G, &up)?;
     trio.finish().map(drop)
 }
 

@@ -25,7 +25,8 @@ const SAMPLES: usize = 16;
 /// The result of a check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Whether a worker, or the runtime of the workers, has stopped taking inputs.
+    /// Whether a worker, the runtime of the workers, or a thread of the data plane has stopped
+    /// taking inputs.
     pub is_stalled: bool,
     /// The upper quartile of an ordinary thread's recent waits for a CPU.
     pub cpu_wait: Duration,
@@ -36,6 +37,8 @@ pub(crate) struct ProgressWatch {
     runtime: Handle,
     /// An empty task, and the checks since it was spawned. A standby has no workers to check.
     task: (JoinHandle<()>, u32),
+    /// The checks in a row at which a thread of the data plane was stuck.
+    stuck_checks: u32,
     delays: VecDeque<Duration>,
     was_stalled: bool,
 }
@@ -46,6 +49,7 @@ impl ProgressWatch {
         Self {
             runtime: Handle::current(),
             task: (Task::essential("progress").spawn(async {}), 0),
+            stuck_checks: 0,
             delays: [Duration::ZERO; SAMPLES].into(),
             was_stalled: false,
         }
@@ -68,8 +72,15 @@ impl ProgressWatch {
             true => 0,
             false => self.task.1 + TASK_CHECKS - 1,
         };
+        // A look costs a system call for each thread, so it is as rare as the task at first.
+        if self.task.1 == 0 || self.stuck_checks > 0 {
+            self.stuck_checks = match gateways.parts.plane.has_stuck_thread() {
+                true => self.stuck_checks.saturating_add(1),
+                false => 0,
+            };
+        }
         let workers = gateways.all().into_iter().map(|s| s.check_progress());
-        let is_stalled = workers.fold(waited, u32::max) >= STALLED_CHECKS;
+        let is_stalled = workers.fold(waited.max(self.stuck_checks), u32::max) >= STALLED_CHECKS;
         match (
             std::mem::replace(&mut self.was_stalled, is_stalled),
             is_stalled,

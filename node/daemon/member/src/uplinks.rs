@@ -7,12 +7,14 @@
 
 mod checker;
 mod inquiry;
+mod member_paths;
 mod rounds;
 mod sensor;
 mod status;
 mod surveys;
 
 pub(crate) use checker::Checker;
+pub use member_paths::MemberPaths;
 pub use sensor::{LinkReport, LinkSensor, Surveyor};
 pub use status::{UplinkFault, Uplinks};
 pub use surveys::Surveys;
@@ -53,6 +55,7 @@ pub(crate) fn watch(
             sensor,
             tracker: UplinkHealthTracker::default(),
             impairments: BTreeMap::new(),
+            latest_faults: BTreeMap::new(),
         };
         let workers = ProgressWatch::new();
         Task::essential("evergate-uplink").spawn_thread(move || watch.run(workers, &stop))
@@ -70,6 +73,8 @@ struct UplinkWatch {
     tracker: UplinkHealthTracker,
     /// The results of the last check.
     impairments: BTreeMap<GatewayId, Impairment>,
+    /// The faults that were found last for each gateway, even if they have ended.
+    latest_faults: BTreeMap<GatewayId, Vec<UplinkFault>>,
 }
 
 impl UplinkWatch {
@@ -93,7 +98,9 @@ impl UplinkWatch {
             gateways,
             ..
         } = &self.context;
-        let reports = self.sensor.check(gateways.parts.policy.load_full());
+        let members = MemberPaths::new(coordinator.cluster.paths().into_values());
+        let policy = gateways.parts.policy.load_full();
+        let reports = self.sensor.check(policy, &members);
         for service in gateways.all() {
             let Some(report) = reports.get(&service.gateway) else {
                 continue;
@@ -118,10 +125,21 @@ impl UplinkWatch {
         });
         let mut uplink_health = self.tracker.observe(boot_time(), seen.collect());
         uplink_health.is_observed &= !self.streams.is_catching_up();
-        let lasting = reports
-            .into_iter()
-            .filter(|(id, _)| uplink_health.of(*id).lasting != Impairment::default());
-        let faults = lasting.flat_map(|(_, report)| report.faults).collect();
+        self.latest_faults.retain(|id, _| reports.contains_key(id));
+        let mut faults = BTreeSet::new();
+        for (id, report) in reports {
+            // A flapping link also causes lesser faults while it is up.
+            let is_worst = report.impairment.links == uplink_health.of(id).recent.links;
+            if is_worst && !report.faults.is_empty() {
+                self.latest_faults.insert(id, report.faults.clone());
+            }
+            if self.tracker.flaps(id) {
+                let latest = self.latest_faults.get(&id).into_iter().flatten();
+                faults.extend(latest.map(|fault| UplinkFault::Flapping(Box::new(fault.clone()))));
+            } else if uplink_health.of(id).lasting != Impairment::default() {
+                faults.extend(report.faults);
+            }
+        }
         let uplinks = &coordinator.uplinks;
         log_changes(&uplinks.faults(), &faults);
         let has_changed = uplinks.lock().uplink_health != uplink_health;

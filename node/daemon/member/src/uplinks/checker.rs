@@ -4,7 +4,7 @@
 //! better nor worse for being the owner.
 
 use super::{
-    LinkReport, LinkSensor, Surveyor, UplinkFault,
+    LinkReport, LinkSensor, MemberPaths, Surveyor, UplinkFault,
     inquiry::{Attachment, Inquiry},
 };
 use crate::addresses::addresses;
@@ -59,12 +59,17 @@ pub(crate) struct Checker {
 /// The results of one check so far. Gateways mostly share links and peers.
 struct Round {
     links: Vec<HostLink>,
+    members: MemberPaths,
     next_hops: HashMap<(Option<IpAddr>, IpAddr), NextHop>,
     silent: HashMap<Neighbour, bool>,
 }
 
 impl LinkSensor for Checker {
-    fn check(&mut self, policy: Arc<Policy>) -> BTreeMap<GatewayId, LinkReport> {
+    fn check(
+        &mut self,
+        policy: Arc<Policy>,
+        members: &MemberPaths,
+    ) -> BTreeMap<GatewayId, LinkReport> {
         if !Arc::ptr_eq(&policy, &self.policy) {
             let outer = policy.gateways.iter().flat_map(|g| &g.outer);
             self.peers = outer
@@ -88,6 +93,7 @@ impl LinkSensor for Checker {
         }
         let mut round = Round {
             links: self.links.clone(),
+            members: members.clone(),
             next_hops: HashMap::new(),
             silent: HashMap::new(),
         };
@@ -205,6 +211,12 @@ impl Checker {
         let mut faults = Vec::new();
         if (own.is_none() && !is_routed) || self.member.uplink_check < UplinkCheck::Route {
             return faults;
+        }
+        if self.member.uplink_check == UplinkCheck::Neighbour
+            && let Some(lost) = round.members.lost_in(&link.addresses)
+        {
+            let link = link.name.clone();
+            faults.push(UplinkFault::NoMember { link, lost });
         }
         for peer in self.peers.get(&address).cloned().unwrap_or_default() {
             let fault = self.reach((address, own), peer, round);

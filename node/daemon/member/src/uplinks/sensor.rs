@@ -1,6 +1,6 @@
 //! A member's interface to the links of its host.
 
-use super::UplinkFault;
+use super::{MemberPaths, UplinkFault};
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use evergate_ownership::{
@@ -16,7 +16,11 @@ use std::{
 /// Examines the links that gateways use on a host. No method waits for an answer.
 pub trait LinkSensor: Send {
     /// Checks the links, routes and next hops of each gateway.
-    fn check(&mut self, policy: Arc<Policy>) -> BTreeMap<GatewayId, LinkReport>;
+    fn check(
+        &mut self,
+        policy: Arc<Policy>,
+        members: &MemberPaths,
+    ) -> BTreeMap<GatewayId, LinkReport>;
 
     /// Begins a round of a [survey](evergate_ownership::survey): asks for neighbours on each of a
     /// gateway's links, and if `for_rival` for the gateway's addresses.

@@ -30,6 +30,17 @@ pub enum UplinkFault {
     /// This router, or peer on the link, does not answer ARP or neighbour discovery.
     #[error("the next hop {0} does not answer")]
     Silent(IpAddr),
+    /// The other members answer on another path, but none on this link.
+    #[error("no other member answers on {link}")]
+    NoMember {
+        /// The name of the link.
+        link: String,
+        /// The number of members that have answered there before.
+        lost: usize,
+    },
+    /// This fault keeps ending and returning.
+    #[error("again and again, {0}")]
+    Flapping(Box<Self>),
 }
 
 /// The result of the latest check.

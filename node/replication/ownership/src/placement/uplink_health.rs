@@ -2,8 +2,8 @@
 //!
 //! Uplink health is only ever compared between members. A fault that all of them have moves
 //! nothing, and leaves no gateway unserved. Two rules keep gateways from going back and forth: a
-//! fault counts against an owner only once it has persisted, and against a successor until well
-//! after it has ended.
+//! fault counts against an owner only once it has persisted or keeps returning, and against a
+//! successor until well after it has ended.
 
 use evergate_model::GatewayId;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,8 @@ const LINK_GRACE: Duration = Duration::from_secs(1);
 const REACH_GRACE: Duration = Duration::from_secs(3);
 /// Time for which a fault that has ended still keeps gateways from a member.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
+/// The number of times that a fault must begin within that time to count as one that persists.
+const FLAPS: usize = 3;
 
 /// The faults on a member's path to a gateway's peers. Less is better, and links weigh most.
 #[derive(
@@ -100,11 +102,19 @@ impl UplinkHealthTracker {
             }
         }
         for (gateway, condition) in &mut gateways {
+            let lasting = |grace, count| {
+                let steady = self.least(*gateway, now.saturating_sub(grace), count);
+                steady.max(self.flapping(*gateway, count))
+            };
             condition.lasting = Impairment {
-                links: self.least(*gateway, now.saturating_sub(LINK_GRACE), |i| i.links),
+                links: lasting(LINK_GRACE, |i| i.links),
                 // A stall is reported only once it has persisted.
                 is_stalled: self.least(*gateway, now, |i| i.is_stalled.into()) > 0,
-                peers: self.least(*gateway, now.saturating_sub(REACH_GRACE), |i| i.peers),
+                // What a flapping link reaches while it is up is chance.
+                peers: match self.flapping(*gateway, |i| i.links) {
+                    0 => lasting(REACH_GRACE, |i| i.peers),
+                    _ => 0,
+                },
             };
         }
         let first = self.samples.front();
@@ -112,6 +122,21 @@ impl UplinkHealthTracker {
             is_observed: first.is_some_and(|(at, _)| age(at) >= REACH_GRACE),
             gateways,
         }
+    }
+
+    /// Whether a fault of a link or of the way to peers keeps returning.
+    pub fn flaps(&self, gateway: GatewayId) -> bool {
+        self.flapping(gateway, |i| i.links) > 0 || self.flapping(gateway, |i| i.peers) > 0
+    }
+
+    /// The highest value to which a count keeps rising.
+    fn flapping(&self, gateway: GatewayId, count: fn(&Impairment) -> u8) -> u8 {
+        let counts = (self.samples.iter()).map(|(_, all)| all.get(&gateway).map_or(0, count));
+        let steps = counts.clone().zip(counts.skip(1));
+        let rises = steps.filter(|(from, to)| from < to);
+        let mut peaks = Vec::from_iter(rises.map(|(_, to)| to));
+        peaks.sort_unstable();
+        peaks.into_iter().nth_back(FLAPS - 1).unwrap_or(0)
     }
 
     /// The minimum of a count since a time, including the observation that was current then.
@@ -151,7 +176,7 @@ mod tests {
     #[test]
     fn a_fault_counts_once_it_has_lasted_and_until_it_is_long_over() {
         let sound = watched(&".".repeat(20)).remove(19);
-        let blips = watched("..xxx.xxxx.x.xx.");
+        let blips = watched("..xxx.xxxx.......");
         assert!(blips.iter().all(|now| !sound.relieves(now, G)));
         let outage = watched(&format!("..xxxxx{}", ".".repeat(45)));
         let down = &outage[6];
@@ -159,6 +184,20 @@ mod tests {
         assert!(sound.relieves(down, G) && !sound.relieves(&back[0], G));
         let trusted = back.iter().position(|now| now.relieves(down, G));
         assert_eq!(trusted, Some(40));
+    }
+
+    #[test]
+    fn a_link_that_keeps_flapping_costs_the_gateway_unless_all_have_it() {
+        let sound = watched(&".".repeat(20)).remove(19);
+        let quiet = ".".repeat(20);
+        let flapping = watched(&format!("{quiet}xxx..xxx..x{quiet}{quiet}"));
+        let relieved = Vec::from_iter(flapping.iter().map(|now| sound.relieves(now, G)));
+        assert_eq!(relieved.iter().position(|so| *so), Some(30));
+        assert!(relieved[30..50].iter().all(|so| *so));
+        assert_eq!(relieved.last(), Some(&false));
+        assert!(!flapping[25].relieves(&flapping[30], G));
+        let seldom = watched(&format!("{quiet}.x").repeat(5));
+        assert!(seldom.iter().all(|now| !sound.relieves(now, G)));
     }
 
     #[test]

@@ -156,6 +156,12 @@ pub trait DataPlane: Send + Sync {
     /// Returns the plane's counters since it started.
     fn totals(&self) -> Totals;
 
+    /// Whether packets wait for a thread that has done nothing since the last call. A packet may
+    /// just have arrived, so only several such answers in a row show that a thread hangs.
+    fn has_stuck_thread(&self) -> bool {
+        false
+    }
+
     /// Sets the destinations protected by policy. Replaces the previous set, including one left by
     /// an earlier process.
     ///

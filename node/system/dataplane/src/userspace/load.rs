@@ -60,6 +60,8 @@ struct ThreadCounters {
     load: Counter,
     /// When that load counts as zero, in milliseconds after `started`: an idle thread reports none.
     valid_until: Counter,
+    /// The times that the thread has woken up.
+    rounds: Counter,
 }
 
 impl Loads {
@@ -87,6 +89,15 @@ impl Loads {
             inbound: load(inbound),
         })
         .collect()
+    }
+
+    /// The times that a worker's outbound or inbound thread has woken up.
+    pub(crate) fn rounds(&self, role: ThreadRole, worker: usize) -> u64 {
+        self.threads[self.index(role, worker)].rounds.get()
+    }
+
+    fn index(&self, role: ThreadRole, worker: usize) -> usize {
+        worker + usize::from(role == ThreadRole::In) * self.workers()
     }
 
     fn workers(&self) -> usize {
@@ -136,7 +147,7 @@ impl<B: Batch> Spreader<B> {
     pub(crate) fn new(loads: &Arc<Loads>, role: ThreadRole, worker: usize) -> Self {
         Self {
             loads: Arc::clone(loads),
-            thread: worker + usize::from(role == ThreadRole::In) * loads.workers(),
+            thread: loads.index(role, worker),
             pipeline: None,
             window_began: Instant::now(),
             busy: Duration::ZERO,
@@ -164,6 +175,7 @@ impl<B: Batch> Spreader<B> {
         start: impl FnOnce(usize) -> io::Result<Pipeline<B>>,
     ) {
         let now = Instant::now();
+        self.loads.threads[self.thread].rounds.add(1);
         self.busy += now.saturating_duration_since(began);
         let window = now.saturating_duration_since(self.window_began);
         let is_due = self.loads.always_spreads && self.pipeline.is_none();

@@ -28,6 +28,7 @@ mod too_big;
 mod tun;
 mod tx;
 mod virtio;
+mod watchdog;
 mod wesp;
 
 pub use fast_path::FastPathPrograms;
@@ -114,6 +115,7 @@ pub struct Userspace {
     protection: Mutex<RouteProtection>,
     guard: Mutex<Guard>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    watchdog: Mutex<watchdog::Watchdog>,
     /// Holds at most one command for each Child SA.
     pacer: std::sync::mpsc::Sender<PacerCommand>,
 }
@@ -196,6 +198,7 @@ impl Userspace {
             protection: Mutex::new(protection),
             guard: Mutex::new(guard),
             threads: Mutex::default(),
+            watchdog: Mutex::default(),
             shared,
         });
         let tcp = tcp::TcpWorker::new(Arc::clone(&plane.shared));
@@ -402,6 +405,10 @@ impl DataPlane for Userspace {
 
     fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)> {
         self.shared.tables.replay_edges(spis)
+    }
+
+    fn has_stuck_thread(&self) -> bool {
+        self.watchdog.lock().check(&self.shared)
     }
 
     fn totals(&self) -> Totals {
