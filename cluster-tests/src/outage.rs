@@ -1,10 +1,11 @@
 //! The checker of invariant 16: an outage is reported within 30 s of its start, and is cleared
 //! within 30 s of its end.
 
+use crate::invariant::Invariant;
 use crate::lab::{Lab, inside};
 use crate::member::Member;
 use crate::{Result, secs, until};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -18,11 +19,12 @@ const LIMIT: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The alerts that tell of an outage.
-const OUTAGES: [&str; 6] = [
+const OUTAGES: [&str; 7] = [
     "address-conflict",
     "gateway-impaired",
     "gateway-unowned",
     "host-blocking",
+    "logins-failing",
     "portal-down",
     "tunnel-outage",
 ];
@@ -49,7 +51,8 @@ impl Story {
         })
     }
 
-    fn is_red(&self) -> bool {
+    /// Whether the doctor's status, its first line and an alert all tell of an outage.
+    pub fn is_red(&self) -> bool {
         let first = self.doctor.lines().next().unwrap_or_default();
         let mut alerts = self.alerts.as_array().into_iter().flatten();
         self.has_error
@@ -64,39 +67,33 @@ impl Story {
 
 /// Checks that a member reports a fault that has just begun. `passes` tries the wanted traffic.
 pub fn is_reported(member: &Member, passes: impl Fn() -> Result<bool>) -> Result<Story> {
-    within_limit(member, "an outage is not reported", Story::is_red, || {
+    let story = within_limit(member, Story::is_red, || {
         ensure!(!passes()?, "the fault does not stop the traffic");
         Ok(())
-    })
+    })?;
+    let seen = format_args!("after {LIMIT:?}: {}{}", story.doctor, story.alerts);
+    Invariant::Verdicts.kept(story.is_red(), seen)?;
+    Ok(story)
 }
 
 /// Waits until the wanted traffic is back, and checks that the reports end.
 pub fn is_cleared(member: &Member, passes: impl Fn() -> Result<bool>) -> Result<Story> {
     until(secs(90), "the traffic passes", &passes)?;
-    within_limit(
-        member,
-        "an outage is still reported",
-        Story::is_clear,
-        || passes().map(drop),
-    )
+    let story = within_limit(member, Story::is_clear, || passes().map(drop))?;
+    ensure!(story.is_clear(), "an outage is still reported: {story:#?}");
+    Ok(story)
 }
 
 /// Checks that nothing is reported in the time in which an outage would be.
 pub fn is_not_reported(member: &Member, traffic: impl Fn() -> Result<bool>) -> Result<Story> {
-    let began = Instant::now();
-    let story = within_limit(
-        member,
-        "",
-        |story| !story.is_clear() || began.elapsed() >= LIMIT,
-        || traffic().map(drop),
-    )?;
+    let story = within_limit(member, |story| !story.is_clear(), || traffic().map(drop))?;
     ensure!(story.is_clear(), "a false alarm: {story:#?}");
     Ok(story)
 }
 
+/// The first story that is expected, or else the one after the limit.
 fn within_limit(
     member: &Member,
-    otherwise: &str,
     is_expected: impl Fn(&Story) -> bool,
     traffic: impl Fn() -> Result<()>,
 ) -> Result<Story> {
@@ -109,16 +106,9 @@ fn within_limit(
         }
         let is_late = began.elapsed() > LIMIT;
         let story = Story::of(member)?;
-        if is_expected(&story) {
+        if is_expected(&story) || is_late {
             eprintln!("after {:.0?}: {}", began.elapsed(), story.doctor);
             return Ok(story);
-        }
-        if is_late {
-            bail!(
-                "invariant 16: {otherwise} after {LIMIT:?}:\n{}{}",
-                story.doctor,
-                story.alerts
-            );
         }
     }
 }

@@ -3688,7 +3688,7 @@ impl ::prost::Name for ListAlertsResponse {
 /// A lasting condition that needs an operator.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alert {
-    /// The kind of condition, such as "tunnel-down" or "member-unreachable".
+    /// The kind of condition, such as "tunnel-outage" or "member-unreachable".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The connection, member, gateway, pool or certificate.
@@ -6032,6 +6032,10 @@ pub enum TrafficState {
     Silent = 5,
     /// There is no Child SA.
     Down = 6,
+    /// A site has a Child SA, but no ESP has ever arrived from it.
+    Unconfirmed = 7,
+    /// There are Child SAs, but a network of the site has none, or further users cannot log in.
+    Partial = 8,
 }
 impl TrafficState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -6047,6 +6051,8 @@ impl TrafficState {
             Self::Blocked => "TRAFFIC_STATE_BLOCKED",
             Self::Silent => "TRAFFIC_STATE_SILENT",
             Self::Down => "TRAFFIC_STATE_DOWN",
+            Self::Unconfirmed => "TRAFFIC_STATE_UNCONFIRMED",
+            Self::Partial => "TRAFFIC_STATE_PARTIAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6059,6 +6065,8 @@ impl TrafficState {
             "TRAFFIC_STATE_BLOCKED" => Some(Self::Blocked),
             "TRAFFIC_STATE_SILENT" => Some(Self::Silent),
             "TRAFFIC_STATE_DOWN" => Some(Self::Down),
+            "TRAFFIC_STATE_UNCONFIRMED" => Some(Self::Unconfirmed),
+            "TRAFFIC_STATE_PARTIAL" => Some(Self::Partial),
             _ => None,
         }
     }
@@ -8535,8 +8543,8 @@ pub mod admin_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP responses
-        /// at their next use. A standalone member also applies the policy of its configuration file; in a
+        /// Makes this member read its cluster keys and TLS files again, and fetch the CRLs and OCSP
+        /// responses in use. A standalone member also applies the policy of its configuration file; in a
         /// cluster only ApplyConfig changes the policy. FAILED_PRECONDITION if the configuration file or
         /// the TLS files of this API are unusable.
         pub async fn reload_credentials(
@@ -9867,8 +9875,8 @@ pub mod admin_server {
             tonic::Response<super::CheckAlgorithmProfileResponse>,
             tonic::Status,
         >;
-        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP responses
-        /// at their next use. A standalone member also applies the policy of its configuration file; in a
+        /// Makes this member read its cluster keys and TLS files again, and fetch the CRLs and OCSP
+        /// responses in use. A standalone member also applies the policy of its configuration file; in a
         /// cluster only ApplyConfig changes the policy. FAILED_PRECONDITION if the configuration file or
         /// the TLS files of this API are unusable.
         async fn reload_credentials(

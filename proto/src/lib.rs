@@ -79,6 +79,8 @@ impl admin::TrafficState {
             Self::Blocked => "blocked",
             Self::Silent => "silent",
             Self::Down => "down",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Partial => "partial",
         }
     }
 }

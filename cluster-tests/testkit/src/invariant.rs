@@ -34,13 +34,15 @@ pub enum Invariant {
     Refusals,
     /// A Child SA carries nothing that its principal's rules do not allow.
     Rights,
+    /// No verdict is green during an outage.
+    Verdicts,
     /// No member panics.
     Sound,
 }
 
 impl Invariant {
     /// All invariants.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Ivs,
         Self::Answers,
         Self::Secrecy,
@@ -50,6 +52,7 @@ impl Invariant {
         Self::Keys,
         Self::Refusals,
         Self::Rights,
+        Self::Verdicts,
         Self::Sound,
     ];
 
@@ -66,6 +69,7 @@ impl Invariant {
             Self::Keys => "keys stay secret",
             Self::Refusals => "refusals are made",
             Self::Rights => "only what the rules allow",
+            Self::Verdicts => "never green during an outage",
             Self::Sound => "no panic",
         }
     }

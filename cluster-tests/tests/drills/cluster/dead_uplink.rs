@@ -10,6 +10,7 @@ use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until, wire};
+use std::{thread::sleep, time::Duration};
 
 const G: &str = "g1";
 
@@ -108,6 +109,73 @@ fn an_inner_port_that_passes_nothing_costs_the_gateway() -> Result<()> {
     doctor_says(&trio, "the next hop 10.10.2.10 does not answer")?;
     trio.has_metric(first, "uplink_faults", 1.0..=1.0)?;
     trio.keeps(G, &spis)?;
+    trio.finish().map(drop)
+}
+
+#[drill]
+fn without_a_probe_the_paths_between_members_show_a_dead_or_flapping_port() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    trio.add_second_path()?;
+    trio.start_members(&[])?;
+    let spis = trio.up(G)?;
+    let first = trio.active(G)?;
+    trio.lab.ip("gw", &format!("link set ip{first} nomaster"))?;
+    let second = moves_from(&mut trio, first)?;
+    doctor_says(&trio, "no other member answers on in0")?;
+
+    until(secs(60), "the flapping member gives way", || {
+        for (change, millis) in [("down", 600), ("up", 400)] {
+            port(&trio, second, change)?;
+            sleep(Duration::from_millis(millis));
+        }
+        Ok(trio.active(G)? != second)
+    })?;
+    ensure!(
+        trio.members[second]
+            .log()?
+            .contains("again and again, up0 has no link")
+    );
+    ensure!(moves_from(&mut trio, second)? == MEMBERS - first - second);
+    trio.keeps(G, &spis)?;
+    trio.finish().map(drop)
+}
+
+#[drill(idle, everything)]
+fn a_fault_of_all_ports_moves_nothing_and_is_an_outage() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    trio.add_second_path()?;
+    trio.start_members(&[])?;
+    trio.up(G)?;
+    let owner = trio.active(G)?;
+    let asked = &trio.members[owner];
+    let works = || outage::is_answered(&trio.lab);
+    outage::is_cleared(asked, works)?;
+    let takeovers = || -> Result<usize> {
+        let logs: Result<String> = trio.members.iter().map(Member::log).collect();
+        Ok(logs?.matches("gateway-taken").count())
+    };
+    let before = takeovers()?;
+    for n in 0..MEMBERS {
+        trio.lab.ip("gw", &format!("link set ip{n} nomaster"))?;
+    }
+    let story = outage::is_reported(asked, works)?;
+    ensure!(
+        story
+            .alerts
+            .to_string()
+            .contains("no other member answers on in0")
+    );
+    until(secs(60), "the alert names the flapping link", || {
+        for (change, millis) in [("down", 600), ("up", 400)].repeat(10) {
+            (0..MEMBERS).try_for_each(|n| port(&trio, n, change))?;
+            sleep(Duration::from_millis(millis));
+        }
+        Ok(asked.ctl(&["alerts"])?.contains("up0 has no link"))
+    })?;
+    ensure!(
+        takeovers()? == before,
+        "it moved although nobody is better off"
+    );
     trio.finish().map(drop)
 }
 

@@ -123,6 +123,17 @@ fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
     let tunnel = Tunnel::establish(&mut release)?;
     release.has_condition(BRANCH, "Up", true)?;
     release.has_condition("vpnuser/peer", "Up", true)?;
+    let owner = host(active(&mut release.members, "main")?);
+    let forward = |policy| {
+        release
+            .lab
+            .exec(&owner, &["iptables", "-P", "FORWARD", policy])
+    };
+    forward("DROP")?;
+    let why = release.has_condition(BRANCH, "Up", false)?;
+    ensure!(why.contains("chain FORWARD"), "{why}");
+    forward("ACCEPT")?;
+    release.has_condition(BRANCH, "Up", true)?;
 
     // The next leader knows the earlier version of a faulty edit, too.
     let mut faulty = anybody;

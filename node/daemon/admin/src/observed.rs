@@ -160,16 +160,17 @@ impl ClusterView {
                 .or_default() += count;
         }
         let carries = counts.contains_key(&TrafficState::Carrying);
+        let is_partial = counts.contains_key(&TrafficState::Partial);
         let outage = self
             .conditions()
             .find(|condition| condition.outage)
             .and_then(|condition| condition.alert.as_ref());
         let (passing, mut text) = match (outage, carries) {
-            (Some(first), true) => (
+            (Some(first), _) if carries || is_partial => (
                 Some(false),
                 format!("some traffic is NOT passing: {}", first.text),
             ),
-            (Some(first), false) => (
+            (Some(first), _) => (
                 Some(false),
                 format!("traffic is NOT passing: {}", first.text),
             ),

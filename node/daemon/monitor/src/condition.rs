@@ -52,16 +52,21 @@ alert_kinds! {
     /// No member that can be reached forwards for a gateway.
     GatewayUnowned = "gateway-unowned", outage: true, after: 0,
         "Start the members that are down, or repair the network between members.";
-    /// The owner of a gateway lacks a link, or its route hook fails, or its workers are stalled.
+    /// The owner of a gateway has a link that is missing, dead or flapping, or its route hook
+    /// fails, or its workers are stalled.
     GatewayImpaired = "gateway-impaired", outage: true, after: 11,
         "Repair the owner's host, or `ctl move` the gateway.";
     /// Another host answers ARP or neighbour discovery for a gateway's address.
     AddressConflict = "address-conflict", outage: true, after: 8,
         "Remove the address from the other host; `arping -D` shows its hardware address.";
-    /// A connection is down although it is wanted, or its tunnel is blocked or silent, or our
-    /// packets do not reach its peer.
+    /// A connection is down although it is wanted, or lacks one of its networks, or its tunnel is
+    /// blocked or silent, or our packets do not reach its peer.
     TunnelOutage = "tunnel-outage", outage: true, after: 0,
         "Check the next hop (`ip neigh`), the path and the peer. To keep a site down, disable it.";
+    /// [Logins](#logins) at a connection keep failing, and the users' credentials are not the
+    /// cause.
+    LoginsFailing = "logins-failing", outage: true, after: 0,
+        "Remove the cause that the alert names. The next login ends the alert.";
     /// A kind of packet ends on a member's host, for all tunnels or for all new peers.
     HostBlocking = "host-blocking", outage: true, after: 0,
         "Repair the place that the alert names; `ctl trace` shows the result.";
@@ -84,6 +89,13 @@ alert_kinds! {
 }
 
 impl AlertKind {
+    /// The kind of a raised alert, if it stays while the gateway changes hands. Only evidence that
+    /// the service works can end it.
+    pub fn inherited(alert: &evergate_state::Alert) -> Option<Self> {
+        let kinds = [Self::TunnelOutage, Self::LoginsFailing];
+        kinds.into_iter().find(|kind| kind.name() == alert.name)
+    }
+
     /// Creates a symptom of this kind.
     pub fn of(self, subject: &str, text: String) -> Symptom {
         Symptom {

@@ -20,8 +20,11 @@ use std::{
 
 evergate_catalog::limits! {
     /// Connections for which a member raises alerts of their own. One more counts the others.
-    const TUNNEL_ALERTS: usize = 16;
+    pub(crate) const TUNNEL_ALERTS: usize = 16;
 }
+
+const COMPARE_SETTINGS: &str =
+    "Compare the settings of both ends; `ctl site settings` prints those for the peer.";
 
 /// Returns the state of a connection, if this member has a tunnel of it or misses one.
 pub(crate) fn observation(view: &View, node: &MemberContext, name: &str) -> Option<Observation> {
@@ -89,6 +92,7 @@ pub(crate) fn summarise(
         connection,
         mut text,
         is_overdue,
+        is_refused,
     } in down
     {
         let name = &connection.name;
@@ -101,12 +105,14 @@ pub(crate) fn summarise(
             .find_map(|net| losses.latest(Party::Peer(net.addr())));
         text.extend(loss.map(|loss| format!("; on {}, {}", node.name, loss.text)));
         if outage {
+            let remedy = loss.map(|loss| &loss.remedy[..]);
+            let remedy = remedy.or(is_refused.then_some(COMPARE_SETTINGS));
             outages.insert(
                 name,
                 Some(
                     AlertKind::TunnelOutage
                         .of(name, text.clone())
-                        .with_remedy(loss.map(|loss| loss.remedy.clone())),
+                        .with_remedy(remedy.map(str::to_owned)),
                 ),
             );
         }
@@ -137,7 +143,45 @@ pub(crate) fn summarise(
         );
         symptoms.push(AlertKind::TunnelOutage.of(&format!("others on {}", node.name), text));
     }
+    symptoms.extend(add_inherited(view));
     symptoms.extend(host_blocking(view, node, losses));
+    symptoms
+}
+
+/// Marks the connections with an outage that only a former owner has seen, and returns these.
+fn add_inherited(view: &mut View) -> Vec<Symptom> {
+    let mut symptoms = Vec::new();
+    let is_found = |name: &str| view.connections.get(name).is_some_and(|seen| seen.outage);
+    for alert in Vec::from_iter(view.inherited.unconfirmed(is_found).cloned()) {
+        let seen = Observation {
+            outage: true,
+            text: format!("{}; nothing has shown that this has ended", alert.text),
+            ..Observation::default()
+        };
+        symptoms.push(AlertKind::TunnelOutage.of(&alert.subject, seen.text.clone()));
+        view.connections.insert(alert.subject, seen);
+    }
+    symptoms
+}
+
+/// Marks the connections at which logins fail, and returns their outages.
+pub(crate) fn add_logins(view: &mut View, outages: BTreeMap<String, String>) -> Vec<Symptom> {
+    let mut symptoms = Vec::new();
+    for (name, text) in outages {
+        symptoms.push(AlertKind::LoginsFailing.of(&name, text.clone()));
+        let mut tunnels = view.tunnels.values();
+        let state = match tunnels.any(|t| t.connection == name && t.evidence.has_child) {
+            true => TrafficState::Partial,
+            false => TrafficState::Down,
+        };
+        let seen = Observation {
+            state: state.into(),
+            outage: true,
+            text,
+            evidence_ms: Some(unix_ms_before(Duration::ZERO)),
+        };
+        view.connections.insert(name, seen);
+    }
     symptoms
 }
 
@@ -174,14 +218,14 @@ fn representatives<'t>(
     let rank = |tunnel: &Tunnel| {
         let verdict = tunnel.verdict();
         let is_device = tunnel.evidence.peer == PeerKind::Device;
-        // A silent SA beside a working one is left over. A device that is blocked while others are
-        // not is denied by the host's firewall.
+        // An SA that is cut off beside a working one is left over. A device that is blocked while
+        // others are not is denied by the host's firewall.
         match (verdict.state, verdict.is_outage) {
-            (TrafficState::OneWay, true) => 6,
+            (TrafficState::OneWay, true) if !tunnel.is_cut_off() => 6,
             (TrafficState::Blocked, _) if !is_device => 6,
-            (TrafficState::Carrying, _) => 5,
+            (TrafficState::Carrying | TrafficState::Partial, _) => 5,
             (TrafficState::Blocked, _) => 4,
-            (TrafficState::Idle | TrafficState::OneWay, _) => 3,
+            (TrafficState::Idle | TrafficState::OneWay | TrafficState::Unconfirmed, false) => 3,
             (_, true) => 2,
             (TrafficState::Unspecified, _) => 1,
             _ => 0,
@@ -225,7 +269,9 @@ fn outage(node: &MemberContext, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> S
         .evidence
         .loses_large
         .then_some("Repair the path's MTU, or lower `mtu` in [dataplane].");
-    let mut remedy = cause.or(own).map(|loss| &loss.remedy[..]).or(of_size);
+    let of_networks = (observation.state() == TrafficState::Partial).then_some(COMPARE_SETTINGS);
+    let remedy = cause.or(own).map(|loss| &loss.remedy[..]);
+    let mut remedy = remedy.or(of_size).or(of_networks);
     if let Some((why, cure)) =
         path.and_then(|path| unroutable(node, path.local.ip(), path.remote.ip()))
     {

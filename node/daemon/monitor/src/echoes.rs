@@ -1,7 +1,8 @@
 //! Probes through the tunnels of sites with `always_up`. They tell a dead SA, or a path that drops
 //! ESP, from a far server that is down.
 //!
-//! Not every gateway answers an [`Echo`], so silence counts only for a site that has answered.
+//! Not every gateway answers an [`Echo`], so silence counts only for a site that has answered, at
+//! this member or at another.
 
 use crate::{
     losses::{Losses, Party},
@@ -12,6 +13,7 @@ use evergate_host::{host_links, packet_path::Echo};
 use evergate_ike::record::{ChildRecord, ChildState, Record};
 use evergate_member::cluster::MemberContext;
 use evergate_model::SaId;
+use evergate_state::{Command, SiteRecord};
 use std::{
     cell::LazyCell,
     collections::HashMap,
@@ -33,12 +35,20 @@ evergate_catalog::limits! {
 /// either end has installed the Child SA.
 const FIRST_ATTEMPTS: u8 = 3;
 
+/// Records of sites that are proposed in one round. The others follow.
+const RECORDS: usize = 1024;
+
 /// The sites, by the names of their connections.
 #[derive(Default)]
 pub(crate) struct Echoes(HashMap<String, Site>);
 
 #[derive(Default)]
 struct Site {
+    /// The epoch of the gateway in which this member has begun to watch the site, and the time.
+    watched: Option<(u32, Instant)>,
+    /// What is known of the site, and the last version of that which was seen in the state.
+    known: SiteRecord,
+    stored: Option<SiteRecord>,
     /// The IKE SA, if it was visited in this round.
     record: Option<Arc<Record>>,
     sent: Option<Instant>,
@@ -52,9 +62,8 @@ struct Site {
     is_in_doubt: bool,
     /// Whether the peer did not answer IKE either at the last visit.
     was_silent: bool,
-    /// The large probes in a row that were missed beside an answer to a small one; `None` until a
-    /// large one is answered.
-    missed_large: Option<u8>,
+    /// The large probes in a row that were missed beside an answer to a small one.
+    missed_large: u8,
     /// Whether the site has had traffic lately. An idle one may pay for each byte.
     is_used: bool,
     /// Inbound and outbound.
@@ -89,9 +98,28 @@ impl RealTraffic {
 }
 
 impl Site {
+    fn last_use(&self) -> Option<Instant> {
+        self.sent.or(self.watched.map(|(_, since)| since))
+    }
+
+    /// Starts from the `stored` record in a new epoch, or if the policy has replaced the site.
+    fn follow(&mut self, epoch: u32, stored: Option<SiteRecord>) {
+        let is_replaced = self.stored.is_some() && stored.is_none();
+        if is_replaced || self.watched.is_none_or(|(own, _)| own != epoch) {
+            *self = Self {
+                watched: Some((epoch, Instant::now())),
+                known: stored.unwrap_or_default(),
+                stored,
+                ..Self::default()
+            };
+        } else if stored == Some(self.known) {
+            self.stored = stored;
+        }
+    }
+
     /// The time from one probe to the next, unless the site is in doubt.
     fn pause(&self) -> Duration {
-        match self.answered.is_some() || self.attempts < FIRST_ATTEMPTS {
+        match self.known.answers_probes || self.attempts < FIRST_ATTEMPTS {
             true => PROBE_AFTER,
             false => ECHO_RETRY,
         }
@@ -118,23 +146,30 @@ impl Site {
         // The kernel's data plane dates a packet when it is asked for its counters.
         const MARGIN: Duration = Duration::from_millis(100);
         let answers = u64::from(small) + u64::from(large == Some(true));
+        let known = &mut self.known;
         if answers > 0 {
             self.missed = 0;
             self.answered = self.sent;
+            known.answers_probes = true;
         } else if received > MUCH || has_tcp {
             // Our packets must arrive too, so the far side filters or limits ICMP.
             self.missed = 0;
-            self.answered.take_if(|at| at.elapsed() > FILTERED_AFTER);
-        } else if sent > 0 && self.answered.is_some() {
+            let last = self.answered.or(self.watched.map(|(_, since)| since));
+            if last.is_some_and(|at| at.elapsed() > FILTERED_AFTER) {
+                (self.answered, self.missed_large) = (None, 0);
+                (known.answers_probes, known.answers_large_probes) = (false, false);
+            }
+        } else if sent > 0 && known.answers_probes {
             self.missed = self.missed.saturating_add(1);
         }
-        self.missed_large = match large {
-            Some(true) => Some(0),
-            Some(false) if small => self.missed_large.map(|missed| missed.saturating_add(1)),
-            Some(false) => self.missed_large,
-            None => self.missed_large.and(Some(0)),
-        };
-        self.is_in_doubt = (self.answered.is_some() && answers == 0) || self.missed_large > Some(0);
+        match large {
+            Some(true) => (self.missed_large, known.answers_large_probes) = (0, true),
+            Some(false) if small && known.answers_large_probes => {
+                self.missed_large = self.missed_large.saturating_add(1);
+            }
+            _ => {}
+        }
+        self.is_in_doubt = (known.answers_probes && answers == 0) || self.missed_large > 0;
         let only_probes = [received == answers, sent == 1 + u64::from(large.is_some())];
         for (traffic, _) in self
             .traffic
@@ -151,8 +186,10 @@ impl Echoes {
     /// Reads the answers to the probes of the last round.
     pub(crate) fn collect(&mut self, node: &MemberContext, losses: &Losses) {
         const FORGOTTEN_AFTER: Duration = Duration::from_secs(3 * 3600);
-        self.0
-            .retain(|_, site| site.sent.is_some_and(|at| at.elapsed() < FORGOTTEN_AFTER));
+        self.0.retain(|_, site| {
+            site.last_use()
+                .is_some_and(|at| at.elapsed() < FORGOTTEN_AFTER)
+        });
         for site in self.0.values_mut() {
             if let Some(probe) = site.pending.take()
                 && let Some(now) = packets(node, probe.spi_in)
@@ -171,25 +208,48 @@ impl Echoes {
         }
     }
 
-    /// Adds the results of a site's probes to its evidence, and takes their packets out of it.
-    pub(crate) fn visit(&mut self, record: &Arc<Record>, evidence: &mut Evidence) {
+    /// Adds the results of a site's probes to the evidence of the IKE SA that sends, and takes
+    /// their packets out of it.
+    pub(crate) fn visit(
+        &mut self,
+        node: &MemberContext,
+        record: &Arc<Record>,
+        evidence: &mut Evidence,
+    ) {
         let site = self.0.entry(record.connection.clone()).or_default();
-        // Of two SAs, the newer one sends.
-        if site
-            .record
-            .as_ref()
-            .is_none_or(|other| other.created < record.created)
-        {
-            site.record = Some(Arc::clone(record));
-        }
+        node.replica.read(|state| {
+            // Siblings on one member share the site.
+            let policy = state.policy();
+            let first = policy.first_sibling(record.gateway);
+            let epoch = state.epoch(first.unwrap_or(record.gateway));
+            site.follow(epoch, state.site(&record.connection));
+        });
+        site.known.has_sent_esp |= evidence.received.is_some();
+        let watched = site.watched.filter(|_| !site.known.has_sent_esp);
+        evidence.unconfirmed = watched.map(|(_, since)| since.elapsed());
+        site.record = Some(Arc::clone(record));
         site.note_silence(evidence.is_waiting && evidence.asked > crate::PERIOD);
         evidence.received = site.traffic[0].age(evidence.received);
         evidence.sent = site.traffic[1].age(evidence.sent);
         evidence.echoed = site.answered.map(|at| at.elapsed());
         evidence.is_echo_missing = site.is_in_doubt;
-        evidence.loses_large = site.missed_large >= Some(MISSED_ECHOES);
+        evidence.loses_large = site.missed_large >= MISSED_ECHOES;
         site.is_used = is_recent(evidence.sent);
         evidence.missed_echoes = site.missed;
+    }
+
+    /// Tells the cluster what this member has learnt of the visited sites.
+    pub(crate) fn share(&self, node: &MemberContext) {
+        let visited = self.0.iter().filter(|(_, site)| site.record.is_some());
+        let news = visited.filter(|(_, site)| site.known != site.stored.unwrap_or_default());
+        let news = Vec::from_iter(
+            news.take(RECORDS)
+                .map(|(name, site)| (name.clone(), site.known)),
+        );
+        if !news.is_empty() && node.coordinator.quorum.lost_for().is_none() {
+            // The next round tries again, also while an upgrade is not finalised.
+            let _ = node.replica.propose_lazy(vec![Command::NoteSites(news)]);
+        }
     }
 
     /// Probes the visited sites that have waited longest for it.
@@ -216,18 +276,13 @@ impl Echoes {
                 let is_first = site.answered.is_none() && site.attempts < FIRST_ATTEMPTS;
                 site.sent = Some(Instant::now());
                 site.attempts = site.attempts.saturating_add(1);
+                let has_large = site.is_used || is_first || site.missed_large > 0;
                 site.pending = record.children().iter().find_map(|child| {
-                    probe(
-                        node,
-                        record.id,
-                        child,
-                        &own,
-                        (site.is_used || is_first).then_some(mtu),
-                    )
+                    probe(node, record.id, child, &own, has_large.then_some(mtu))
                 });
                 if site.pending.is_none() {
                     site.missed = 0;
-                    site.is_in_doubt = site.answered.is_some();
+                    site.is_in_doubt = site.known.answers_probes;
                 }
             }
         }
@@ -293,10 +348,31 @@ fn packets(node: &MemberContext, spi_in: u32) -> Option<[u64; 2]> {
 mod tests {
     use super::*;
 
+    const ANSWERS: SiteRecord = SiteRecord {
+        has_sent_esp: true,
+        answers_probes: true,
+        answers_large_probes: false,
+    };
+
+    #[test]
+    fn a_successor_misses_what_its_predecessor_got_unless_the_site_was_replaced() {
+        let mut site = Site::default();
+        for (epoch, stored, missed) in [
+            (1, Some(ANSWERS), 1),
+            (1, Some(ANSWERS), 2),
+            (2, Some(ANSWERS), 1),
+            (2, None, 0),
+        ] {
+            site.follow(epoch, stored);
+            site.note(false, None, [0, 1], false);
+            assert_eq!(site.missed, missed);
+        }
+    }
+
     #[test]
     fn a_peer_that_returns_gets_one_more_probe() {
         let mut site = Site {
-            answered: Some(Instant::now()),
+            known: ANSWERS,
             missed: 20,
             ..Site::default()
         };
@@ -310,17 +386,17 @@ mod tests {
 
     #[test]
     fn one_lost_probe_does_not_leave_a_new_tunnel_unobserved_for_a_minute() {
-        let pause = |attempts, answered| {
+        let pause = |attempts, known| {
             let site = Site {
                 attempts,
-                answered,
+                known,
                 ..Site::default()
             };
             site.pause()
         };
-        assert_eq!(pause(1, None), PROBE_AFTER);
-        assert_eq!(pause(FIRST_ATTEMPTS, None), ECHO_RETRY);
-        assert_eq!(pause(FIRST_ATTEMPTS, Some(Instant::now())), PROBE_AFTER);
+        assert_eq!(pause(1, SiteRecord::default()), PROBE_AFTER);
+        assert_eq!(pause(FIRST_ATTEMPTS, SiteRecord::default()), ECHO_RETRY);
+        assert_eq!(pause(FIRST_ATTEMPTS, ANSWERS), PROBE_AFTER);
     }
 
     #[test]
@@ -330,12 +406,12 @@ mod tests {
             ..Site::default()
         };
         for (small, large, has_tcp, expected) in [
-            (false, false, false, (0, None)),
-            (true, false, false, (0, None)),
-            (true, true, false, (0, Some(0))),
-            (true, false, true, (0, Some(1))),
-            (false, false, false, (1, Some(1))),
-            (false, false, true, (0, Some(1))),
+            (false, false, false, (0, 0)),
+            (true, false, false, (0, 0)),
+            (true, true, false, (0, 0)),
+            (true, false, true, (0, 1)),
+            (false, false, false, (1, 1)),
+            (false, false, true, (0, 1)),
         ] {
             site.note(small, Some(large), [5, 5], has_tcp);
             assert_eq!((site.missed, site.missed_large), expected);

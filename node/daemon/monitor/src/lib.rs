@@ -2,17 +2,22 @@
 //!
 //! In each round the monitor reads the data plane's times of the last packets, the answers to
 //! probes by IKE and through tunnels, and samples of packets that were followed through the host.
-//! The result stays in memory. The doctor, alerts, metrics and lists are views of it.
+//! The result stays in memory, apart from what it has learnt of each site. The doctor, alerts,
+//! metrics and lists are views of it.
 
 mod condition;
 mod connections;
 mod echoes;
 mod flow;
 mod host;
+mod inherited;
+mod logins;
 mod losses;
+mod networks;
 mod round;
 mod samples;
 mod sites;
+mod standby;
 pub mod trace;
 mod tunnel;
 
@@ -30,7 +35,7 @@ use evergate_proto::{
 use evergate_sync::Mutex;
 use host::Host;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -62,6 +67,7 @@ struct View {
     /// The number of tunnels in each state.
     counts: HashMap<i32, u32>,
     conditions: Conditions,
+    inherited: inherited::Inherited,
     unexamined: Vec<String>,
 }
 
@@ -98,13 +104,35 @@ impl Monitor {
         };
     }
 
+    /// Describes the sites that have had their time, and from which no ESP has ever arrived.
+    pub fn unconfirmed_sites(&self) -> Vec<String> {
+        let view = self.view.lock();
+        let overdue = view.tunnels.values().filter(|t| t.is_long_unconfirmed());
+        let names = BTreeSet::from_iter(overdue.map(|tunnel| &tunnel.connection));
+        let describe = |name| {
+            format!(
+                "connection {name:?} is unconfirmed: it has a Child SA, but no ESP has ever arrived \
+                 from its peer; if the site has traffic, the path may drop ESP"
+            )
+        };
+        names.into_iter().map(describe).collect()
+    }
+
     /// Returns what is known now, without any work on the host.
     pub fn observed(&self, node: &MemberContext, request: &ObserveRequest) -> Observed {
         let mut forwarding = node.gateways.all();
         forwarding.retain(|service| service.may_send());
         let view = self.view.lock();
+        let pending = view.inherited.pending(node).into_iter();
+        let pending =
+            pending.map(|(kind, alert)| kind.of(&alert.subject, alert.text).after(Duration::ZERO));
         let mut observed = Observed {
-            conditions: view.conditions.lasting(),
+            conditions: view
+                .conditions
+                .lasting()
+                .into_iter()
+                .chain(pending)
+                .collect(),
             gateways: forwarding.iter().map(|service| service.name()).collect(),
             unexamined: view.unexamined.clone(),
             ..Observed::default()

@@ -145,6 +145,16 @@ impl Losses {
         passed.is_some_and(|at| now - at < RECENT)
     }
 
+    /// Whether an inner packet has lately been passed on to a party.
+    pub(crate) fn has_sent_to(&self, party: Party, now: Instant) -> bool {
+        let mut all = self.0.get(&party).into_iter().flat_map(BTreeMap::keys);
+        all.any(|stream| {
+            !stream.is_inbound
+                && stream.class != Class::Handshake
+                && self.has_passed(party, *stream, now)
+        })
+    }
+
     /// Whether a party has sent other TCP segments than requests for a connection in this round.
     pub(crate) fn has_tcp_from(&self, party: Party) -> bool {
         let mut all = self.0.get(&party).into_iter().flatten();

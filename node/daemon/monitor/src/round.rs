@@ -1,12 +1,15 @@
 //! One round of the monitor: it visits tunnels, probes some peers, and publishes the result.
 
 use crate::{
-    AlertKind, Monitor, Symptom, connections,
+    AlertKind, Monitor, PERIOD, Symptom, View, connections,
     echoes::Echoes,
+    logins,
     losses::{Losses, Party},
+    networks,
     samples::Sorter,
     sites::DownTimes,
-    tunnel::{Evidence, PeerKind, Tunnel},
+    standby,
+    tunnel::{Evidence, PeerKind, Tunnel, is_recent},
 };
 use evergate_gateway::service::GatewayService;
 use evergate_ike::{
@@ -14,7 +17,7 @@ use evergate_ike::{
     record::Record,
     sa::Contact,
 };
-use evergate_member::running::RunningMember;
+use evergate_member::{running::RunningMember, uplinks::UplinkFault};
 use evergate_model::SaId;
 use evergate_proto::admin::TrafficState;
 use evergate_tasks::{Task, contained_panics};
@@ -54,6 +57,8 @@ pub(crate) struct Rounds {
     links: BTreeMap<IpAddr, String>,
     /// The remote networks whose packets get samples of their own.
     suspects: Vec<IpNet>,
+    /// The hosts to which this host has lately sent ICMP errors, while all flows had samples.
+    own_errors: BTreeMap<IpAddr, Instant>,
 }
 
 impl Rounds {
@@ -86,6 +91,7 @@ impl Rounds {
             mut symptoms,
             unexamined,
             is_selective,
+            own_errors,
         } = host;
         let first = self.after.map_or(Bound::Unbounded, Bound::Excluded);
         let records = self.read_records(node).await;
@@ -104,17 +110,23 @@ impl Rounds {
             links: &mut self.links,
         }
         .sort(&samples, &records);
+        self.note_own_errors(own_errors, is_selective, now);
         self.echoes.collect(node, &self.losses);
         let mut tunnels = self.visit(monitor, node, &records).await;
         probe(node, &mut tunnels);
+        standby::go_around_silent(node, &policy, &tunnels);
         if monitor.host.is_some() {
+            self.echoes.share(node);
             self.echoes.send(node, monitor.mtu);
         }
         if is_selective {
             self.suspects = self.suspects(&tunnels);
         }
         let down = self.down.update(node, &policy);
-        symptoms.extend(of_member(node));
+        let has_traffic = tunnels
+            .iter()
+            .any(|(_, t)| t.evidence.is_busy_within(4 * PERIOD));
+        symptoms.extend(of_member(node, has_traffic));
         symptoms.extend(monitor.reported.lock().values().cloned());
 
         let mut view = monitor.view.lock();
@@ -126,7 +138,13 @@ impl Rounds {
         view.tunnels
             .retain(|sa, tunnel| tunnel.visited >= now || !visited.contains(sa));
         view.unexamined = unexamined;
+        let View {
+            inherited, tunnels, ..
+        } = &mut *view;
+        inherited.update(node, tunnels);
+        let logins = logins::outages(node, &policy);
         symptoms.extend(connections::summarise(&mut view, node, &self.losses, down));
+        symptoms.extend(connections::add_logins(&mut view, logins));
         view.conditions.set(symptoms);
         view.at = Some(now);
     }
@@ -175,8 +193,11 @@ impl Rounds {
                         peer,
                         ..self.evidence(&service, record, contacts.get(&record.id))
                     };
-                    if site.is_some_and(|site| site.always_up) {
-                        self.echoes.visit(record, &mut evidence);
+                    if let Some(site) = site.filter(|site| site.always_up) {
+                        if standby::sends(node, &view.tunnels, record) {
+                            self.echoes.visit(node, record, &mut evidence);
+                        }
+                        evidence.missing = networks::missing(node, site, record).map(Box::new);
                     }
                     let before = view.tunnels.get(&record.id);
                     tunnels.push((&**record, Tunnel::new(&record.connection, evidence, before)));
@@ -212,7 +233,9 @@ impl Rounds {
         Evidence {
             has_child: !record.children().is_empty(),
             received: received.map(age),
-            sent: sent.map(age),
+            sent: sent
+                .filter(|_| !self.sends_only_errors(record, now))
+                .map(age),
             heard: contact
                 .and_then(|contact| contact.heard)
                 .map(|at| clock.since(at)),
@@ -227,12 +250,28 @@ impl Rounds {
         }
     }
 
+    fn note_own_errors(&mut self, sent_to: Vec<IpAddr>, is_selective: bool, now: Instant) {
+        self.own_errors
+            .extend(sent_to.into_iter().map(|to| (to, now)));
+        self.own_errors
+            .retain(|_, at| !is_selective && is_recent(Some(now - *at)));
+    }
+
+    /// Whether all that has lately gone into a tunnel are this host's own ICMP errors, as about a
+    /// network that it cannot reach.
+    fn sends_only_errors(&self, record: &Record, now: Instant) -> bool {
+        let mut remote = record.children().iter().flat_map(|c| c.remote_ts.iter());
+        remote.any(|s| s.start <= s.end && self.own_errors.range(s.range()).next().is_some())
+            && !self.losses.has_sent_to(Party::Tunnel(record.id), now)
+    }
+
     /// The networks of the sites that have lost a sample, or do not carry. Unless they are blocked,
     /// they have few packets, so their own share of the samples is enough for all of them.
     fn suspects(&self, tunnels: &[(&Record, Tunnel)]) -> Vec<IpNet> {
         let suspected = tunnels.iter().filter(|(record, tunnel)| {
             let loss = self.losses.latest(Party::Tunnel(record.id));
-            let is_doubtful = !tunnel.evidence.is_busy() || loss.is_some_and(|loss| loss.is_inner);
+            let is_doubtful =
+                !tunnel.evidence.is_busy_within(PERIOD) || loss.is_some_and(|loss| loss.is_inner);
             let fails = || {
                 matches!(
                     tunnel.verdict().state,
@@ -283,17 +322,26 @@ fn probe(node: &RunningMember, tunnels: &mut [(&Record, Tunnel)]) {
     }
 }
 
-/// The symptoms of the process itself.
-fn of_member(node: &RunningMember) -> Vec<Symptom> {
+/// The symptoms of the process itself, and of its links.
+fn of_member(node: &RunningMember, has_traffic: bool) -> Vec<Symptom> {
     let member = &node.name;
     let mut found = Vec::new();
     let mut hooks = node.route_hook_failures();
+    let mut faults = node.coordinator.uplinks.faults().into_iter();
+    let of_link = faults.find(|fault| match fault {
+        UplinkFault::Flapping(cause) => matches!(**cause, UplinkFault::NoCarrier(_)),
+        // The fault may be a single member's own, or a firewall's that lets the tunnels pass.
+        UplinkFault::NoMember { lost, .. } => *lost > 1 && !has_traffic,
+        _ => false,
+    });
+    let of_link = of_link.map(|fault| format!("on {member}, {fault}"));
     for gateway in node.gateways.all().iter().map(|service| service.name()) {
         let is_stalled = node.coordinator.uplinks.progress().is_stalled;
         let stalled = is_stalled.then(|| format!("the workers of {member} make no progress"));
         found.extend(
             stalled
                 .or(hooks.remove(&gateway))
+                .or(of_link.clone())
                 .map(|text| AlertKind::GatewayImpaired.of(&gateway, text)),
         );
     }

@@ -1,6 +1,9 @@
 //! Finds the connections that are wanted, but lack a Child SA.
 
-use evergate_ike::policy::{Connection, Policy};
+use evergate_ike::{
+    policy::{Connection, Policy},
+    sa::FailureReason,
+};
 use evergate_member::cluster::MemberContext;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,12 +13,20 @@ use std::{
 evergate_catalog::limits! {
     /// Time that a wanted tunnel has to come up before it is an outage. A restart of the peer takes
     /// some seconds.
-    const DOWN_FOR: Duration = Duration::from_secs(10);
+    pub(crate) const DOWN_FOR: Duration = Duration::from_secs(10);
 }
 
 /// The time for which a failed attempt shows that a tunnel on demand is wanted, and for which such
 /// attempts must go on.
 const ATTEMPTS: Duration = Duration::from_secs(20);
+
+/// The failures of peers that have not named the identity of a site.
+const OF_STRANGERS: [FailureReason; 4] = [
+    FailureReason::Version,
+    FailureReason::NoIkeProposal,
+    FailureReason::UnknownIdentity,
+    FailureReason::InvalidMessage,
+];
 
 /// A connection that is down although it is wanted.
 pub(crate) struct DownConnection<'p> {
@@ -23,6 +34,8 @@ pub(crate) struct DownConnection<'p> {
     pub(crate) text: String,
     /// Whether the connection has had its time to come up.
     pub(crate) is_overdue: bool,
+    /// Whether the peer answers, and the two ends do not agree.
+    pub(crate) is_refused: bool,
 }
 
 /// The time since which each such connection is down.
@@ -48,7 +61,11 @@ impl DownTimes {
         let down = |connection: &'p Connection| {
             let name = &connection.name;
             let call = called.get(name);
-            let failure = failures.get(name);
+            // Anybody can fail at a connection that is open to all addresses.
+            let is_open = connection.remote_addrs.is_empty() && connection.remote_names.is_empty();
+            let failure = failures
+                .get(name)
+                .filter(|last| !(is_open && OF_STRANGERS.contains(&last.reason)));
             let child = match call {
                 Some(call) => &call.target.1,
                 None => missing_child(
@@ -64,18 +81,19 @@ impl DownTimes {
                 .or(call.map(|call| call.since))
                 .unwrap_or_else(Instant::now);
             self.0.insert(name.clone(), since);
-            // The connection's last failure has the details, if it is that of our last attempt.
+            // The connection's last failure has the details, if it is that of our last attempt or
+            // the cause of it.
             let attempt = call.and_then(|call| call.why.as_deref());
-            let explained = failure
-                .map(|last| &last.text[..])
-                .filter(|text| text.starts_with(attempt.unwrap_or_default()));
+            let explaining = failure.filter(|last| {
+                last.is_about_credentials() || last.text.starts_with(attempt.unwrap_or_default())
+            });
+            let explained = explaining.map(|last| &last.text[..]);
             let otherwise = if connection.can_call_peer() {
                 "the peer has not answered yet"
             } else {
                 "the peer has not called"
             };
             let why = explained.or(attempt).unwrap_or(otherwise);
-            let seconds = since.elapsed().as_secs();
             let limit = if connection.always_up || call.is_some() {
                 DOWN_FOR
             } else {
@@ -84,9 +102,10 @@ impl DownTimes {
             Some(DownConnection {
                 connection,
                 text: format!(
-                    "child {child:?} of connection {name:?} should be up, but has been down for {seconds} s: {why}"
+                    "child {child:?} of connection {name:?} should be up, but is down: {why}"
                 ),
                 is_overdue: since.elapsed() >= limit,
+                is_refused: explaining.is_some_and(|last| last.reason != FailureReason::PeerSilent),
             })
         };
         policy

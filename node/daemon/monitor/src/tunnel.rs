@@ -1,8 +1,10 @@
 //! The state of one tunnel, from its evidence. No I/O.
 
-use crate::{condition::unix_ms_before, echoes::MISSED_ECHOES, losses::Loss};
+use crate::{condition::unix_ms_before, echoes::MISSED_ECHOES, losses::Loss, sites::DOWN_FOR};
+use evergate_model::selector::TrafficSelector;
 use evergate_proto::admin::{Observation, TrafficState};
 use std::{
+    borrow::Cow,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -64,6 +66,10 @@ pub(crate) struct Evidence {
     pub(crate) loses_large: bool,
     /// A kind of packet that has not passed for some time.
     pub(crate) loss: Option<Arc<Loss>>,
+    /// For a site from which no ESP has ever arrived: since when this member watches it.
+    pub(crate) unconfirmed: Option<Duration>,
+    /// A network of the site that no Child SA carries.
+    pub(crate) missing: Option<Box<TrafficSelector>>,
 }
 
 impl Evidence {
@@ -71,15 +77,15 @@ impl Evidence {
         self.received.into_iter().chain(self.heard).min()
     }
 
-    /// Whether there were packets in both directions a moment ago.
-    pub(crate) fn is_busy(&self) -> bool {
+    /// Whether there were packets in both directions within this time.
+    pub(crate) fn is_busy_within(&self, time: Duration) -> bool {
         [self.received, self.sent]
             .iter()
-            .all(|age| age.is_some_and(|age| age < crate::PERIOD))
+            .all(|age| age.is_some_and(|age| age < time))
     }
 
     /// Whether a probe has lately passed the tunnel in both directions.
-    fn is_proven(&self) -> bool {
+    pub(crate) fn is_proven(&self) -> bool {
         !self.is_echo_missing && self.echoed.is_some_and(|age| age < RECENT_ANSWER)
     }
 
@@ -104,13 +110,15 @@ pub(crate) struct Tunnel {
     pub(crate) visited: Instant,
     pub(crate) probed: Option<Instant>,
     deaf_visits: u8,
+    /// The time since which a network is missing.
+    partial_since: Option<Instant>,
 }
 
 /// The state of a tunnel, with its reason.
 pub(crate) struct Verdict<'a> {
     pub(crate) state: TrafficState,
     pub(crate) is_outage: bool,
-    text: &'a str,
+    text: Cow<'a, str>,
     age: Option<Duration>,
 }
 
@@ -124,8 +132,10 @@ impl Tunnel {
             (true, Some(before)) => before.deaf_visits.saturating_add(still_sends.into()),
             _ => 0,
         };
+        let partial_since = before.and_then(|before| before.partial_since);
         Self {
             connection: connection.to_owned(),
+            partial_since: (evidence.missing.as_ref()).and(partial_since.or(Some(Instant::now()))),
             evidence,
             visited: Instant::now(),
             probed: before.and_then(|before| before.probed),
@@ -140,7 +150,7 @@ impl Tunnel {
         let verdict = |state, is_outage, text, age| Verdict {
             state,
             is_outage,
-            text,
+            text: Cow::Borrowed(text),
             age,
         };
         if let Some(loss) = &e.loss {
@@ -176,9 +186,27 @@ impl Tunnel {
                 e.echoed,
             );
         }
+        if let Some((network, since)) = e.missing.as_ref().zip(self.partial_since) {
+            // The peer may still be setting up one Child SA for each network.
+            let is_outage = self.visited.saturating_duration_since(since) >= DOWN_FOR;
+            return Verdict {
+                text: format!("no Child SA carries the network {network}").into(),
+                ..verdict(State::Partial, is_outage, "", Some(Duration::ZERO))
+            };
+        }
         let answers = !is_device && e.heard.is_some_and(|age| age < RECENT_ANSWER);
         let (state, text, age) = match (is_recent(e.received), is_recent(e.sent)) {
             _ if !e.has_child => (State::Down, "there is no Child SA", Some(Duration::ZERO)),
+            (_, true) if e.unconfirmed.is_some() => (
+                State::Unconfirmed,
+                "sent, nothing came back, and no ESP has ever arrived from the peer",
+                e.sent,
+            ),
+            _ if e.unconfirmed.is_some() => (
+                State::Unconfirmed,
+                "no ESP has ever arrived from the peer",
+                Some(Duration::ZERO),
+            ),
             (true, true) => (
                 State::Carrying,
                 "packets pass in both directions",
@@ -206,11 +234,25 @@ impl Tunnel {
         Observation {
             state: verdict.state.into(),
             outage: verdict.is_outage,
-            text: verdict.text.to_owned(),
+            text: verdict.text.into_owned(),
             evidence_ms: verdict
                 .age
                 .map(|age| unix_ms_before(age + self.visited.elapsed())),
         }
+    }
+
+    /// Whether this is a site that no longer hears us, whether or not it still sends.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let e = &self.evidence;
+        e.peer != PeerKind::Device
+            && ((e.is_waiting && e.asked >= SILENT_AFTER)
+                || self.verdict().state == TrafficState::Silent)
+    }
+
+    /// Whether the tunnel is unconfirmed, although a packet could have arrived by now.
+    pub(crate) fn is_long_unconfirmed(&self) -> bool {
+        self.evidence.unconfirmed >= Some(RECENT_TRAFFIC)
+            && self.verdict().state == TrafficState::Unconfirmed
     }
 
     /// Whether a probe would tell anything. A device that may be asleep is never woken.

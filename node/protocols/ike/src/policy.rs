@@ -665,7 +665,7 @@ impl Connection {
     }
 
     /// Whether the peer may have this outer address.
-    pub(crate) fn covers_remote(&self, remote: IpAddr) -> bool {
+    pub fn covers_remote(&self, remote: IpAddr) -> bool {
         self.remote_addrs.is_empty()
             || !self.remote_names.is_empty()
             || self.remote_addrs.iter().any(|net| net.contains(&remote))

@@ -148,6 +148,7 @@ impl State {
             Command::ChangeConsole(change) => self.change_console(change),
             Command::RevokeApiCertificates(tags) => Ok(self.revoke_api_certificates(tags)),
             Command::NoteStatuses(statuses) => Ok(self.note_statuses(statuses)),
+            Command::NoteSites(all) => Ok(self.note_sites(all)),
             Command::NoteCrl(record) => Ok(self.note_crl(record)),
             Command::SetUser { .. }
             | Command::SuspendUser(_)

@@ -491,6 +491,8 @@ pub enum Command {
     NoteCrl(Box<crate::CrlRecord>),
     /// Makes the join token or API token with this digest end with its maker.
     NoteMaker(crate::TokenDigest, Box<crate::Maker>),
+    /// Keeps what the proposer has observed of the sites of these connections.
+    NoteSites(Vec<(String, crate::SiteRecord)>),
 }
 
 /// Message IDs advanced by exchanges that changed no state.

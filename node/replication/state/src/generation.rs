@@ -56,6 +56,7 @@ impl State {
                 api_revocations: self.body.api_revocations.clone(),
                 statuses: self.body.statuses.clone(),
                 crls: Arc::clone(&self.body.crls),
+                sites: self.body.sites.clone(),
                 bars: self.body.bars.clone(),
                 people,
                 host_keys: self.body.host_keys.inherited(),

@@ -71,6 +71,7 @@ mod revocations;
 mod secrets;
 mod section;
 mod sessions;
+mod sites;
 mod snapshot;
 mod staging;
 mod state;
@@ -124,6 +125,7 @@ pub use sessions::{
     AUTHORIZATION_WINDOW, AcceptedLogin, AccountingSession, AuthorizationChange, EndCause,
     SessionKey, SessionStage, SessionTerms, SessionUpdate, Traffic,
 };
+pub use sites::SiteRecord;
 pub use snapshot::{SnapshotError, SnapshotSource};
 pub use staging::{PolicyPart, PolicyProposal};
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};

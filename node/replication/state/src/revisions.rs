@@ -281,6 +281,7 @@ impl State {
         let at = self.clock();
         let version = version.ok_or(Refusal::Limit("versions of the policy"))?;
         self.bar_users_for(policy)?;
+        self.forget_sites(policy);
         let new = Revision {
             version,
             at,

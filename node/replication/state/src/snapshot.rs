@@ -85,7 +85,7 @@ parts! {
         clock members gateways evacuations endings leases tickets sessions revisions secrets keys
         enrolments events alerts audit api_tokens api_revocations users user_changes bars logins
         acme moves console people host_keys former_owners pki last_backup exposure key_uses
-        crls makers;
+        crls makers sites;
     positional: sas reservations replay_edges usage ike_usage statuses;
 }
 

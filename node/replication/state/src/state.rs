@@ -164,6 +164,8 @@ pub(crate) struct Body {
     pub(crate) crls: Arc<Vec<crate::CrlRecord>>,
     /// By the digests of the tokens that they have made.
     pub(crate) makers: BTreeMap<crate::TokenDigest, crate::Maker>,
+    /// By the names of their connections.
+    pub(crate) sites: ChunkedMap<String, crate::SiteRecord>,
 }
 
 impl State {

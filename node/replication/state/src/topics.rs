@@ -62,6 +62,7 @@ impl Topic {
             | Command::AttemptLogin { .. }
             | Command::RefundLogin { .. }
             | Command::NoteStatuses(_)
+            | Command::NoteSites(_)
             | Command::Audit(_) => Self::Entries,
             _ => Self::Cluster,
         }

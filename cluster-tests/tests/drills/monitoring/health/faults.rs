@@ -1,18 +1,16 @@
 //! Faults of the host and of the path, and traffic that fails without one.
 
-use super::{Services, Site, has, trace};
+use super::{DROP_ESP, Services, Site, has, trace};
 use anyhow::ensure;
 use evergate_cluster_tests::connection::Plane;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::outage::{
     Service, is_answered, is_cleared, is_not_reported, is_reported,
 };
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
-
-const DROP_ESP: &str = "nft 'table ip path { chain in {
-    type filter hook input priority 0; udp dport 4500 @th,64,32 != 0 drop; }; }'";
 
 fn await_probe(site: &Site) -> Result<()> {
     until(secs(30), "a probe has passed the tunnel", || {
@@ -333,15 +331,14 @@ fn denied_traffic_and_a_far_server_that_is_down_raise_nothing() -> Result<()> {
 }
 
 /// The comment makes the member keep quiet, as a blind one would.
-#[drill(idle)]
+#[drill(idle, breaks(Invariant::Verdicts))]
 fn the_checker_notices_an_outage_that_is_not_reported() -> Result<()> {
     let site = Site::start()?;
     site.shell(
         "gw",
         "iptables -A FORWARD -m comment --comment intended -j DROP",
     )?;
-    let checked = is_reported(&site.member, || site.works());
-    has(&format!("{checked:?}"), "invariant 16")?;
+    is_reported(&site.member, || site.works())?;
     site.finish()
 }
 

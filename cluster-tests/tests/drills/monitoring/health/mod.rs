@@ -3,10 +3,12 @@
 
 mod alertmanager;
 mod cluster;
+mod evidence;
 mod faults;
 mod firewalls;
 mod pages;
 mod sites;
+mod ways_around;
 
 use anyhow::ensure;
 use evergate_cluster_tests::Result;
@@ -20,6 +22,10 @@ pub(crate) const DROP_CALLS: &str =
     "table inet calls { chain input { type filter hook input priority 0;
     udp dport 500 @th,208,16 0x2208 counter drop; }; }";
 pub(crate) const ACCEPT_CALLS: &str = "delete table inet calls";
+
+/// A command with which a host drops ESP in UDP, and still accepts IKE.
+const DROP_ESP: &str = "nft 'table ip path { chain in {
+    type filter hook input priority 0; udp dport 4500 @th,64,32 != 0 drop; }; }'";
 
 /// A standalone member with one site.
 struct Site {

@@ -8,6 +8,7 @@ use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::eap::Eap;
 use evergate_cluster_tests::freeradius::FreeRadius;
 use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::prometheus::{Prometheus, scrape, value};
 use evergate_cluster_tests::sa::Endpoint;
@@ -186,6 +187,8 @@ fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
             let alerts = member.ctl(&["alerts"])?;
             Ok(alerts.contains("192.0.2.5:1812") && alerts.contains("192.0.2.6:1812"))
         })?;
+        let story = outage::is_reported(member, || Ok(false))?;
+        ensure!(story.doctor.contains("nobody can log in"), "{story:?}");
         ensure!(!login.is_finished(), "the client has given up");
         second.start()?;
         login.join().expect("swanctl runs").map(drop)
@@ -217,6 +220,34 @@ fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
             Ok(true)
         },
     )?;
+    site.finish()
+}
+
+#[drill(idle)]
+fn logins_that_lose_our_large_packets_are_an_outage_until_one_succeeds() -> Result<()> {
+    let mut site = Site::start("")?;
+    let trio = &mut site.trio;
+    trio.up(G)?;
+    trio.peer.terminate(C1)?;
+    let rule = "udp sport 4500 meta length > 700 drop";
+    let table =
+        format!("table ip path {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}");
+    trio.lab.exec("peer1", &["nft", &table])?;
+    let first = trio.active(G)?;
+    until(secs(90), "the alert is committed", || {
+        ensure!(trio.peer.initiate_within(C1, 4).is_err());
+        trio.peer.forget(C1)?;
+        Ok(trio.members[first]
+            .ctl(&["events"])?
+            .contains("keep failing"))
+    })?;
+    let second = (first + 1) % MEMBERS;
+    trio.move_to(second, G, second)?;
+    trio.lab.exec("peer1", &["nft", "delete table ip path"])?;
+    let story = outage::is_reported(&trio.members[first], || Ok(false))?;
+    ensure!(story.doctor.contains("may drop large packets"), "{story:?}");
+    trio.up(G)?;
+    outage::is_cleared(&trio.members[first], || Ok(true))?;
     site.finish()
 }
 

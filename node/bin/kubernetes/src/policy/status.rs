@@ -62,6 +62,7 @@ impl Observation {
                 "NoChildSa",
                 "authenticated, but without a Child SA".to_owned(),
             ),
+            (_, false) if usage.outage.is_some() => ("Outage", String::new()),
             (_, false) => (
                 "Established",
                 format!("children up: {}", children.join(", ")),
@@ -69,9 +70,9 @@ impl Observation {
         };
         Self {
             kind: "Up",
-            holds: !children.is_empty(),
+            holds: !children.is_empty() && usage.outage.is_none(),
             reason,
-            message,
+            message: usage.outage.clone().unwrap_or(message),
         }
     }
 

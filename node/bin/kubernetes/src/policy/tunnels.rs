@@ -3,7 +3,7 @@
 use super::source::{Kind, Source};
 use crate::member::{LocalMember, within};
 use evergate_ike::identity::Identity;
-use evergate_proto::admin::{ChildSaState, ListSasRequest};
+use evergate_proto::admin::{ChildSaState, ListConnectionsRequest, ListSasRequest};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -19,6 +19,8 @@ pub(super) struct Usage {
     pub(super) ike_sas: i64,
     /// The names of the children that have a Child SA.
     pub(super) children: BTreeSet<String>,
+    /// What the members have observed, if wanted traffic does not pass.
+    pub(super) outage: Option<String>,
 }
 
 /// An identity as a key of a map. Names in identities match regardless of case.
@@ -58,7 +60,24 @@ impl Tunnels {
                 usage.children.extend(live.map(|child| child.name.clone()));
             }
         }
+        tunnels.read_outages(member).await?;
         Ok(tunnels)
+    }
+
+    async fn read_outages(&mut self, member: &LocalMember) -> Result<(), Status> {
+        let request = ListConnectionsRequest {
+            not_working: true,
+            ..ListConnectionsRequest::default()
+        };
+        let request = within(LIST_DEADLINE, request);
+        let mut all = member.admin().list_connections(request).await?.into_inner();
+        while let Some(connection) = all.message().await? {
+            if let Some(seen) = connection.observed.filter(|seen| seen.outage) {
+                let usage = self.by_connection.entry(connection.name).or_default();
+                usage.outage = Some(seen.text);
+            }
+        }
+        Ok(())
     }
 
     /// The tunnels of a source, if it is of a kind that has any.

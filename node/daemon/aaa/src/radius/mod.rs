@@ -171,6 +171,13 @@ impl Radius {
         all
     }
 
+    /// The names of the groups in which no server answers this process's logins.
+    pub fn dead_groups(&self, policy: &Policy) -> Vec<String> {
+        let mut groups = self.groups(policy);
+        groups.retain(|group| group.auth.status().iter().all(|s| s.silence.is_some()));
+        Vec::from_iter(groups.iter().map(|group| group.config.name.clone()))
+    }
+
     /// Describes what keeps RADIUS from working here. Every server is probed, so that a member that
     /// the servers do not know is found before it has to take over. Servers that only a gateway's
     /// owner can reach are probed only if this member `serves` a gateway.

@@ -50,6 +50,11 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     };
     add(Subject::Portal, without_portal(node, doctor, &policy));
     add(Subject::Tunnel, uncovered(node));
+    let unconfirmed = doctor.monitor.unconfirmed_sites().into_iter();
+    add(
+        Subject::Tunnel,
+        unconfirmed.map(|text| (Severity::Warning, text)).collect(),
+    );
     add(Subject::Tunnel, without_child(node, &policy));
     add(Subject::Tunnel, without_address(node, &policy));
     add(Subject::Tunnel, refused(node, &policy));

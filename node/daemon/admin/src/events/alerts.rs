@@ -16,6 +16,7 @@ use evergate_monitor::{AlertKind, Monitor, PERIOD};
 use evergate_oidc::{CHECKS_FAILING, Providers};
 use evergate_proto::admin::{self, ListAlertsResponse};
 use evergate_state::{Alert, Command, MAX_ALERTS};
+use evergate_tasks::Task;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -32,11 +33,13 @@ pub(crate) async fn keep(
 ) {
     let node = Arc::clone(&member.context);
     let mut checks = StateChecks::default();
+    let mut revocation_alerts = Vec::new();
     let mut previous: Option<(Vec<Alert>, Vec<Alert>)> = None;
     loop {
         // The monitors have finished their rounds by then.
         tokio::time::sleep(until_tick(PERIOD) + PERIOD / 6).await;
         report_portal(&node, &doctor);
+        share_revocation_outage(&member, &mut revocation_alerts);
         report_revocation(&member, &doctor);
         let has_majority = node.coordinator.quorum.lost_for().is_none();
         if has_majority && !node.coordinator.leads() {
@@ -134,6 +137,15 @@ fn live(node: &MemberContext, view: &ClusterView) -> Vec<Alert> {
         let age = calendar().0.saturating_sub(seen.since_ms);
         older((&seen.name, seen.subject, seen.text), age)
     }));
+    if all
+        .iter()
+        .any(|a| a.name == AlertKind::GatewayUnowned.name())
+    {
+        // Nobody can see these end, and the next owner takes them over.
+        let mut raised = node.replica.read(|state| state.alerts().to_vec());
+        raised.retain(|alert| AlertKind::inherited(alert).is_some() && !is_among(&all, alert));
+        all.extend(raised);
+    }
     if let Some(age) = node.coordinator.quorum.lost_for() {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         all.extend(unreachable(node).into_iter().map(|found| older(found, age)));
@@ -153,6 +165,20 @@ fn report_portal(node: &MemberContext, doctor: &Doctor) {
     doctor
         .monitor
         .report(AlertKind::PortalDown, &node.name, text);
+}
+
+/// Fetches the CRLs again when another member has raised a new alert about them, so that a takeover
+/// does not end that alert. `known` are the alerts at the last call.
+fn share_revocation_outage(node: &RunningMember, known: &mut Vec<Alert>) {
+    let mut raised = node.replica.read(|state| state.alerts().to_vec());
+    raised.retain(|a| a.name == AlertKind::RevocationUnavailable.name() && a.subject != node.name);
+    if raised.iter().any(|alert| !is_among(known, alert)) {
+        let (credentials, now) = (Arc::clone(&node.credentials), node.clock.calendar());
+        // It waits for the fetches that are under way.
+        let refresh = async move { credentials.refresh_revocations(now).await };
+        Task::contained("crl-fetch").spawn(refresh);
+    }
+    *known = raised;
 }
 
 /// A member without a gateway checks no peer, and so does not notice when a server returns.

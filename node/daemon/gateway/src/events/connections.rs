@@ -6,6 +6,7 @@ use crate::admission::truncation::{TruncatedText, truncated_detail};
 use evergate_ike::{
     record::Role,
     sa::{Diagnosis, Failure, FailureReason},
+    wire::NotifyType,
 };
 use evergate_sync::Mutex;
 use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Instant};
@@ -30,6 +31,27 @@ pub struct LastFailure {
     pub is_refused_move: bool,
     /// A description of the failure, the values of both ends, and the advice.
     pub text: String,
+}
+
+impl LastFailure {
+    /// Whether we have found fault with the proof of a peer that has named itself.
+    pub fn is_about_credentials(&self) -> bool {
+        matches!(
+            self.reason,
+            FailureReason::Authentication | FailureReason::Certificate
+        )
+    }
+
+    /// Whether this is the likely cause of a later failure, which says less. A peer with another
+    /// key refuses our calls too, and may not call again.
+    fn explains(&self, later: &Failure) -> bool {
+        let is_vague = match later {
+            Failure::PeerRefused(notify) => *notify == NotifyType::AUTHENTICATION_FAILED,
+            Failure::Silent => is_recent(self.at),
+            _ => false,
+        };
+        is_vague && self.is_about_credentials()
+    }
 }
 
 #[derive(Debug)]
@@ -85,7 +107,10 @@ impl ConnectionFailures {
             if role == Role::Initiator {
                 trouble.own_failed = Some(last.at);
             }
-            trouble.last = Some(last);
+            let known = trouble.last.as_ref();
+            if !known.is_some_and(|known| known.explains(failure)) {
+                trouble.last = Some(last);
+            }
         });
     }
 
@@ -162,6 +187,10 @@ mod tests {
     use super::*;
 
     fn fail(failures: &ConnectionFailures, role: Role) {
+        fail_with(failures, role, &Failure::Silent);
+    }
+
+    fn fail_with(failures: &ConnectionFailures, role: Role, failure: &Failure) {
         let diagnosis = Diagnosis {
             theirs: None,
             ours: Some("x".into()),
@@ -169,7 +198,7 @@ mod tests {
             advice: None,
         };
         let peer = SocketAddr::from(([192, 0, 2, 1], 500));
-        failures.failed("a", role, peer, &Failure::Silent, &diagnosis);
+        failures.failed("a", role, peer, failure, &diagnosis);
     }
 
     #[test]
@@ -187,6 +216,25 @@ mod tests {
         );
         failures.succeeded("a");
         assert!(!failures.attempt("a", false) && failures.all().is_empty());
+    }
+
+    #[test]
+    fn a_wrong_key_stays_the_cause_until_the_peer_objects_to_something_else() {
+        let failures = ConnectionFailures::default();
+        let after = |failure| {
+            fail_with(&failures, Role::Initiator, &failure);
+            failures.all()[0].1.reason
+        };
+        let refused = Failure::PeerRefused;
+        for failure in [
+            Failure::UnknownPpk,
+            refused(NotifyType::AUTHENTICATION_FAILED),
+            Failure::Silent,
+        ] {
+            assert_eq!(after(failure), FailureReason::Authentication);
+        }
+        let other = refused(NotifyType::NO_PROPOSAL_CHOSEN);
+        assert_eq!(after(other), FailureReason::PeerRefused);
     }
 
     #[test]

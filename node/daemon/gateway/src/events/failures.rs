@@ -1,6 +1,6 @@
 //! Counts failures by reason, and logs each cause once, however often a peer tries again.
 
-use super::connections::ConnectionFailures;
+use super::{connections::ConnectionFailures, logins::LoginOutcomes};
 use crate::admission::truncation::{TruncatedText, truncated_detail};
 use evergate_catalog::log;
 use evergate_ike::{
@@ -67,6 +67,8 @@ pub struct FailureLog {
     diagnosed_inits: RateLimit,
     /// The latest failure of each connection.
     pub connections: ConnectionFailures,
+    /// The connections at which logins keep failing.
+    pub logins: LoginOutcomes,
 }
 
 impl Default for FailureLog {
@@ -76,6 +78,7 @@ impl Default for FailureLog {
             causes: Mutex::default(),
             diagnosed_inits: RateLimit::per_second(MAX_DIAGNOSED_INITS),
             connections: ConnectionFailures::default(),
+            logins: LoginOutcomes::default(),
         }
     }
 }
@@ -195,6 +198,11 @@ impl FailureLog {
         let peer = record.path.remote;
         let connections = &self.connections;
         connections.failed(&record.connection, record.role, peer, failure, &diagnosis);
+        self.logins.failed(record, failure, || {
+            let advice = diagnosis.advice.map(|advice| format!("; advice: {advice}"));
+            let what = TruncatedText(failure);
+            format!("at {}, {what}{}", peer.ip(), advice.unwrap_or_default())
+        });
         // A closed record has no identities, so an authenticated initiator is then identified by
         // its SA.
         let identities = record.identities();

@@ -14,6 +14,7 @@
 mod connections;
 mod failures;
 mod log;
+mod logins;
 mod notices;
 #[cfg(test)]
 pub(crate) mod samples;

@@ -6,7 +6,7 @@ use crate::{
 };
 use evergate_ike::sa::Failure;
 use evergate_model::SaId;
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 use tokio::sync::oneshot;
 
 /// Sets up an IKE SA with a Child SA: selects the addresses, then has a worker initiate. Returns
@@ -24,7 +24,9 @@ pub(crate) async fn begin(
     if config.disabled {
         return Some(Err(Failure::Disabled(connection.to_owned())));
     }
-    let (pairs, unknown) = outer::pairs(service, config).await;
+    let (mut pairs, unknown) = outer::pairs(service, config).await;
+    let doubted = doubted_peers(service, connection);
+    pairs.sort_by_key(|(_, remote)| doubted.contains(remote));
     let (reply, answer) = oneshot::channel();
     let message = WorkerMessage::Initiate {
         connection: connection.to_owned(),
@@ -42,4 +44,13 @@ pub(crate) async fn begin(
         (Ok(_), _) => {}
     }
     Some(answer)
+}
+
+/// The addresses at which a connection has IKE SAs whose peers do not answer.
+pub(crate) fn doubted_peers(service: &GatewayService, connection: &str) -> Vec<IpAddr> {
+    service.parts.log.read(|state| {
+        let sas = state.sas_for(connection);
+        let doubted = sas.filter(|record| service.initiator.doubts(record.id));
+        doubted.map(|record| record.path.remote.ip()).collect()
+    })
 }

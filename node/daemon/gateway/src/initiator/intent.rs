@@ -223,6 +223,11 @@ impl ChildIntent {
         }
     }
 
+    /// Whether each pair of networks should have a Child SA, also without traffic.
+    pub(super) fn wants_all_networks(&self) -> bool {
+        self.actions.always_up || self.mode == IntentMode::Wanted
+    }
+
     /// Whether an attempt is due.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let has_traffic = self.triggered.is_some();

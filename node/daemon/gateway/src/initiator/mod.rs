@@ -246,7 +246,7 @@ impl ChildInitiator {
         }
         let is_wanted = |target: &Target| {
             let intent = self.intents.get(target);
-            intent.is_some_and(|i| i.mode == IntentMode::Wanted && i.was_up && i.acts)
+            intent.is_some_and(|i| i.wants_all_networks() && i.was_up && i.acts)
         };
         self.missing_pairs
             .complete(&self.service, &self.policy, is_wanted);
@@ -298,7 +298,8 @@ impl ChildInitiator {
         }
         for (child, actions) in wanted {
             let intent = self.intents.entry((name.to_owned(), child.clone()));
-            intent.or_insert_with(|| ChildIntent::new(actions));
+            // The change may be the cure, so the next attempt does not wait.
+            intent.or_insert_with(|| ChildIntent::new(actions)).next = None;
             self.agenda.add(name);
         }
     }

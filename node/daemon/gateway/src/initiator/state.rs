@@ -13,8 +13,8 @@ pub struct InitiatorState {
     pub(crate) acquires: AcquireQueue,
     /// Wakes the initiator task, which sleeps while it has no child to keep up.
     pub(crate) changed: Notify,
-    /// The IKE SAs whose peers have answered nothing since a takeover, and that are kept because a
-    /// former owner may be serving them. The peer may also have lost them, so they count as down.
+    /// The IKE SAs that are kept although their peers do not answer, and that count as down. A
+    /// former owner may be serving the peer, or the peer has another address.
     pub(super) doubtful: Mutex<BTreeSet<SaId>>,
     /// Child SAs that should be up but are down.
     pub down: DownChildren,
@@ -23,6 +23,11 @@ pub struct InitiatorState {
 }
 
 impl InitiatorState {
+    /// Whether an IKE SA is one of the doubtful ones.
+    pub(crate) fn doubts(&self, sa: SaId) -> bool {
+        self.doubtful.lock().contains(&sa)
+    }
+
     /// Says whether an IKE SA is one of the doubtful ones.
     pub(crate) fn set_doubtful(&self, sa: SaId, is_doubtful: bool) {
         let is_news = match is_doubtful {

@@ -39,6 +39,14 @@ impl GatewayService {
         }
     }
 
+    /// Has the gateway go around the silent peer of an SA until that answers again, unless its
+    /// worker is busy. The Child SAs with the `relieved` inbound SPIs leave sending to a standby.
+    pub fn go_around(&self, sa: SaId, relieved: Vec<u32>) {
+        if let Some(worker) = self.workers.of(sa) {
+            let _ = worker.try_send(WorkerMessage::Silent { sa, relieved });
+        }
+    }
+
     /// Lists this gateway's unresponsive peers, without those of workers that are too busy to
     /// reply.
     pub async fn unresponsive_peers(&self) -> Vec<UnresponsivePeer> {

@@ -91,6 +91,12 @@ pub(crate) enum WorkerMessage {
     Contacts(Vec<SaId>, oneshot::Sender<Vec<(SaId, sa::Contact)>>),
     /// An observer wants to know whether the SA's peer answers.
     Probe(SaId),
+    /// An observer has found the SA's peer silent.
+    Silent {
+        sa: SaId,
+        /// The inbound SPIs of the Child SAs that have a working standby.
+        relieved: Vec<u32>,
+    },
     /// Asks for the SAs whose peers do not answer.
     Unresponsive(oneshot::Sender<Vec<UnresponsivePeer>>),
     /// This host's addresses or routes changed.

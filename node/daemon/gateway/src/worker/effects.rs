@@ -289,7 +289,10 @@ impl Worker {
                 let limit = slot.is_unauthenticated().then_some(limit);
                 failures.failed(what, &policy, record, limit);
             }
-            IkeEvent::ChildEstablished { .. } => {
+            IkeEvent::ChildEstablished { replaces, .. } => {
+                if replaces.is_none() {
+                    failures.logins.succeeded(record);
+                }
                 failures.succeeded(record.path.remote.ip());
                 failures.connections.succeeded(&record.connection);
             }

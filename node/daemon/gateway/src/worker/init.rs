@@ -6,15 +6,15 @@ use super::{
     slot::{Committing, QueuedInput, SaSlot},
 };
 use crate::{
-    admission::counters::IkeDrop, events::OutcomeWatcher, operations::is_usable,
-    service::mailbox::NewSa,
+    admission::counters::IkeDrop, events::OutcomeWatcher, initiator::initiation::doubted_peers,
+    operations::is_usable, service::mailbox::NewSa,
 };
 use evergate_catalog::log;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,
-    record::{AnyPhase, Phase, Record},
-    sa::{Effect, Env, Failure, IkeSa, SaCommand, initiate},
+    record::{AnyPhase, Established, Phase, Record},
+    sa::{Displaced, Effect, Env, Failure, IkeSa, SaCommand, initiate},
 };
 use evergate_model::SaId;
 use evergate_state::{Command, State};
@@ -216,6 +216,7 @@ impl Worker {
             log!(Initiating, sa = %id, connection, child, %peer, "initiating an IKE SA");
         }
         let mut slot = SaSlot::new(IkeSa::created(Arc::clone(&record), env.now));
+        slot.is_substitute = watcher.is_none() && !doubted_peers(&service, connection).is_empty();
         slot.trace =
             service
                 .parts
@@ -251,27 +252,43 @@ impl Worker {
         }
     }
 
-    /// Whether the peer has itself set up the child that our unanswered IKE_SA_INIT is for. A
-    /// retransmission would now be answered, and give the site a second tunnel.
-    pub(super) fn is_redundant_attempt(&self, id: SaId) -> bool {
-        let Some(attempt) = self.slots.get(&id).map(|slot| slot.sa.record()) else {
+    /// Whether our unanswered IKE_SA_INIT is no longer wanted: the policy no longer names the peer
+    /// that it calls, or its child is up. A retransmission might be answered, and give the site a
+    /// second tunnel.
+    pub(super) fn is_needless_attempt(&self, id: SaId) -> bool {
+        let Some(slot) = self.slots.get(&id) else {
             return false;
         };
+        let attempt = slot.sa.record();
         let (Phase::InitSent(sent), None) = (&attempt.phase, &attempt.succeeds) else {
             return false;
         };
+        let called = attempt.path.remote.ip();
+        let policy = self.service.parts.policy.load();
+        let is_named = policy.connection(&attempt.connection).is_some_and(|c| {
+            !c.disabled && (c.covers_remote(called) || attempt.redirect.trail.is_some())
+        });
         let is_called = |address: IpAddr| {
             let mut others = sent.others.iter().chain(&sent.silent);
-            attempt.path.remote.ip() == address || others.any(|(_, remote)| *remote == address)
+            called == address || others.any(|(_, remote)| *remote == address)
         };
-        self.service.parts.log.read(|state| {
-            state
-                .sas_for(&attempt.connection)
-                .filter(|record| is_usable(record) && is_called(record.path.remote.ip()))
-                .filter_map(|record| record.phase.established())
-                .filter(|sa| !sa.initiated && sa.authenticated >= attempt.created)
-                .any(|sa| sa.children.iter().any(|child| child.name == sent.child))
-        })
+        let serves = |record: &Record, sa: &Established| {
+            let is_peers_own = !sa.initiated && sa.authenticated >= attempt.created;
+            let has_recovered = slot.is_substitute && !self.service.initiator.doubts(record.id);
+            (has_recovered || (is_peers_own && is_called(record.path.remote.ip())))
+                && sa.children.iter().any(|child| child.name == sent.child)
+        };
+        !is_named
+            || self.service.parts.log.read(|state| {
+                let mut usable = state.sas_for(&attempt.connection).filter(|r| is_usable(r));
+                usable.any(|r| r.phase.established().is_some_and(|sa| serves(r, sa)))
+            })
+    }
+
+    /// The command that ends an attempt without a word to the peer.
+    pub(super) fn silent_end(&self) -> SaCommand {
+        let now = self.service.parts.local.clock.now();
+        SaCommand::End(Displaced::Forgotten.deadline(now))
     }
 
     /// Whether no IKE SA with a connection's peer exists or is being set up, other than `own`.

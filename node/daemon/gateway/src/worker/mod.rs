@@ -14,6 +14,7 @@ mod panics;
 mod questions;
 mod resume;
 mod roam;
+mod silent;
 mod slot;
 mod spis;
 #[cfg(test)]
@@ -36,7 +37,7 @@ use early::EarlyMessages;
 use evergate_catalog::log;
 use evergate_ike::{
     record::{Phase, Record},
-    sa::{Displaced, Env, IkeSa, Input, RecordChange, SaCommand, Timer},
+    sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
 use evergate_model::{Endpoints, SaId, UnixMillis};
 use evergate_tasks::Task;
@@ -76,6 +77,8 @@ pub(crate) struct Worker {
     slots: HashMap<SaId, Box<SaSlot>>,
     /// The SAs that we began to set up, by connection. Some are established by now.
     attempts: BTreeSet<(String, SaId)>,
+    /// The SAs whose peers were found silent, each with the time of the unanswered request.
+    silent: HashMap<SaId, UnixMillis>,
     timers: Timers,
     tombstones: Tombstones,
     /// SAs whose Message IDs advanced without any other change.
@@ -235,6 +238,7 @@ impl Worker {
                 let _ = reply.send(sas.into_iter().filter_map(contact).collect());
             }
             WorkerMessage::Probe(sa) => self.probe(sa),
+            WorkerMessage::Silent { sa, relieved } => self.go_around(sa, &relieved),
             WorkerMessage::NetworkChanged => self.roam_all(),
             WorkerMessage::EspFrom {
                 sa,
@@ -258,6 +262,9 @@ impl Worker {
         meant.retain(|sa| self.slots.contains_key(sa));
         for &sa in &meant {
             self.reschedule(sa);
+            if self.is_needless_attempt(sa) {
+                self.feed(sa, QueuedInput::Command(self.silent_end()));
+            }
         }
         self.roam_some(meant);
     }
@@ -334,6 +341,8 @@ impl Worker {
         if !slot.permit.as_deref().is_none_or(hears) {
             return self.service.parts.admission.drops.count(IkeDrop::SaBusy);
         }
+        let logins = &self.service.parts.events.failures.logins;
+        logins.received(slot.sa.record(), &bytes);
         self.feed(sa, QueuedInput::Datagram { bytes, ends });
     }
 
@@ -376,10 +385,7 @@ impl Worker {
     fn step(&mut self, id: SaId, input: Input<'_>) {
         self.recheck_initial_contact(id);
         let input = match input {
-            Input::Timeout if self.is_redundant_attempt(id) => {
-                let now = self.service.parts.local.clock.now();
-                Input::Command(SaCommand::End(Displaced::Forgotten.deadline(now)))
-            }
+            Input::Timeout if self.is_needless_attempt(id) => Input::Command(self.silent_end()),
             other => other,
         };
         let step = self.with_env(id, |slot, env| {
@@ -480,8 +486,9 @@ impl Worker {
 
     /// Sets an SA's timer to its next timeout.
     fn reschedule(&mut self, id: SaId) {
+        self.end_silence(id);
         let at = self.slots.get(&id).and_then(|slot| {
-            if slot.sa.was_spared() {
+            if slot.sa.was_spared() && !self.silent.contains_key(&id) {
                 self.service
                     .initiator
                     .set_doubtful(id, slot.sa.is_unheard());
@@ -555,6 +562,7 @@ impl Worker {
     fn remove(&mut self, id: SaId) {
         self.timers.set(id, None);
         self.dirty.remove(&id);
+        self.silent.remove(&id);
         self.tombstones.remove(id);
         self.spis.gone(id);
         self.service.initiator.set_doubtful(id, false);

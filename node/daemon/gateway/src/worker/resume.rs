@@ -50,6 +50,7 @@ impl Worker {
             service,
             slots: HashMap::new(),
             attempts: BTreeSet::new(),
+            silent: HashMap::new(),
             timers: Timers::default(),
             tombstones: Tombstones::default(),
             dirty: BTreeSet::new(),

@@ -171,6 +171,8 @@ pub(super) struct SaSlot {
     pub(super) committing: Option<Box<Committing>>,
     /// Whether a move of the SA to a sibling is undecided. Inputs are queued meanwhile.
     pub(super) is_released: bool,
+    /// Whether we set the SA up in place of one whose peer does not answer.
+    pub(super) is_substitute: bool,
     /// The former record, while the effects of the change that closed the SA are performed.
     pub(super) ended: Option<Arc<Record>>,
     queue: VecDeque<Queued>,
@@ -198,6 +200,7 @@ impl SaSlot {
             sa,
             committing: None,
             is_released: false,
+            is_substitute: false,
             ended: None,
             queue: VecDeque::new(),
             last_request: None,

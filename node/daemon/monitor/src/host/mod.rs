@@ -16,7 +16,7 @@ use evergate_host::{
 use evergate_ike::policy::Policy;
 use evergate_member::cluster::MemberContext;
 use ipnet::IpNet;
-use std::io;
+use std::{io, net::IpAddr};
 
 /// The number of inner samples in a round below which every flow has had one.
 const FEW: usize = 25;
@@ -38,6 +38,8 @@ pub(crate) struct HostRound {
     pub(crate) unexamined: Vec<String>,
     /// Whether some flows get no sample unless they are suspected.
     pub(crate) is_selective: bool,
+    /// The destinations of the ICMP errors that this host has made for tunnels.
+    pub(crate) own_errors: Vec<IpAddr>,
 }
 
 /// A sample, with what the host alone can say about it.
@@ -136,6 +138,8 @@ impl Host {
                 // Otherwise their packets share the samples with all others.
                 let _ = self.path().and_then(|path| path.suspect(suspects));
                 let mut explainer = Explainer::new(&settings);
+                let errors = samples.iter().filter(|sample| is_own_error(sample));
+                round.own_errors = errors.map(|s| s.packet.destination.ip()).collect();
                 round.samples = samples
                     .into_iter()
                     .filter_map(|sample| judge(&mut explainer, sample))
@@ -153,6 +157,11 @@ impl Host {
         round.symptoms = self.addresses.symptoms(node, policy);
         round
     }
+}
+
+fn is_own_error(sample: &Sample) -> bool {
+    let is_error = sample.packet.is_icmp() && !sample.packet.is_echo();
+    is_error && sample.kind == SampleKind::Inner && sample.input.is_none()
 }
 
 fn judge(explainer: &mut Explainer<'_>, sample: Sample) -> Option<JudgedSample> {

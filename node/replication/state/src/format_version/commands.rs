@@ -90,6 +90,7 @@ impl Command {
             | Self::RecordBackup(_)
             | Self::NoteStatuses(_)
             | Self::NoteCrl(_)
+            | Self::NoteSites(_)
             | Self::NoteMaker(..) => FormatVersion::THIRD,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::ChangePolicy(part) if part.keeps_trial() => FormatVersion::THIRD,

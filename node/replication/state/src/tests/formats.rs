@@ -351,6 +351,7 @@ fn third_history() -> Vec<Entry> {
             Command::NoteStatuses(vec![revocations::revocation()]),
             revocations::crl("http://ca/", 1, 1),
             Command::NoteMaker([1; 32], Box::default()),
+            Command::NoteSites(vec![("c".into(), Default::default())]),
         ],
     ];
     vec![Entry {
@@ -558,9 +559,10 @@ fn each_command_is_in_a_history() {
         Command::NoteStatuses(_) => 71,
         Command::NoteCrl(_) => 72,
         Command::NoteMaker(..) => 73,
+        Command::NoteSites(_) => 74,
     };
     let entries = [history(), second_format::history(), third_history()].concat();
     let commands = entries.iter().flat_map(|entry| &entry.commands);
     let seen = std::collections::BTreeSet::from_iter(commands.map(known));
-    assert_eq!(seen, (0..74).collect());
+    assert_eq!(seen, (0..75).collect());
 }

@@ -37,7 +37,7 @@ fn has_outage(connection: &Connection) -> bool {
 }
 
 fn is_up_without_traffic(connection: &Connection) -> bool {
-    has_outage(connection) && connection.state() == TunnelState::Up
+    has_outage(connection) && connection.ike_sas > 0
 }
 
 /// The networks of a site that its open tunnel does not carry, between commas.
@@ -57,15 +57,13 @@ pub(super) fn failure(connection: &Connection) -> &str {
     let attempted = attempts.find(|attempts| !attempts.failure.is_empty());
     let is_up = connection.state() == TunnelState::Up;
     let reported = connection.last_failure.as_ref().filter(|_| !is_up);
-    let outage = connection
-        .observed
-        .as_ref()
-        .filter(|_| is_up_without_traffic(connection));
-    let text = outage
-        .map(|seen| &seen.text)
+    let outage = connection.observed.as_ref().filter(|seen| seen.outage);
+    let outage = outage.map(|seen| &seen.text);
+    let text = (outage.filter(|_| is_up_without_traffic(connection)))
         .or(explained)
         .or(attempted.map(|attempts| &attempts.failure));
     text.or(reported.map(|event| &event.text))
+        .or(outage)
         .map_or("", |text| text)
 }
 

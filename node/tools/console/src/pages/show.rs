@@ -115,6 +115,8 @@ pub(super) fn observed(seen: Option<&Observation>) -> Badge {
         TrafficState::Blocked => ("Blocked", "bad"),
         TrafficState::Silent => ("Silent", "warn"),
         TrafficState::Down => ("Down", "warn"),
+        TrafficState::Unconfirmed => ("Unconfirmed", "warn"),
+        TrafficState::Partial => ("Partly up", "warn"),
     };
     badge(
         text,
