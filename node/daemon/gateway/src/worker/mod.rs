@@ -488,10 +488,10 @@ impl Worker {
     fn reschedule(&mut self, id: SaId) {
         self.end_silence(id);
         let at = self.slots.get(&id).and_then(|slot| {
-            if slot.sa.was_spared() && !self.silent.contains_key(&id) {
-                self.service
-                    .initiator
-                    .set_doubtful(id, slot.sa.is_unheard());
+            let is_unheard = slot.sa.is_unheard();
+            // A peer that was found silent may be doubted for that reason too.
+            if slot.sa.was_spared() && (is_unheard || !self.silent.contains_key(&id)) {
+                self.service.initiator.set_doubtful(id, is_unheard);
             }
             if self.waits(id) {
                 return self.waiting_timeout(slot);
