@@ -98,7 +98,8 @@ fn a_site_that_loses_one_of_its_networks_has_an_outage() -> Result<()> {
     let works = |site: &Site| site.services.branch[1].works(&site.lab);
     let load = |site: &Site, file: &str| {
         site.branch.load_text(file)?;
-        site.member.ctl(&words("terminate --connection branch"))?;
+        // strongSwan may have ended the IKE SA itself.
+        let _ = site.member.ctl(&words("terminate --connection branch"));
         until(secs(60), "the other network is back", || site.works())
     };
     load(&site, &site.file.replace(",fd00:10:1::/64", ""))?;

@@ -349,8 +349,12 @@ impl PolicyReconciler {
             return Ok(());
         }
         let started = Instant::now();
-        term.tunnels = Tunnels::read(&self.member).await?;
-        term.survey_due = Some(Instant::now() + SURVEY.max(started.elapsed() * SURVEY_REST));
+        let mut tunnels = Tunnels::read(&self.member).await?;
+        // The outages take longest while a member does not answer, which is no time to rest.
+        let rest = SURVEY.max(started.elapsed() * SURVEY_REST);
+        tunnels.read_outages(&self.member).await?;
+        term.tunnels = tunnels;
+        term.survey_due = Some(Instant::now() + rest);
         Ok(())
     }
 

@@ -60,11 +60,11 @@ impl Tunnels {
                 usage.children.extend(live.map(|child| child.name.clone()));
             }
         }
-        tunnels.read_outages(member).await?;
         Ok(tunnels)
     }
 
-    async fn read_outages(&mut self, member: &LocalMember) -> Result<(), Status> {
+    /// Adds what the members have observed.
+    pub(super) async fn read_outages(&mut self, member: &LocalMember) -> Result<(), Status> {
         let request = ListConnectionsRequest {
             not_working: true,
             ..ListConnectionsRequest::default()
